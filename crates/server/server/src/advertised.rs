@@ -1,6 +1,7 @@
 //! Connects to the addresses that the node advertises, until each has worked once. Readiness does
 //! not depend on the result, because a load balancer may route only to nodes that are ready.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quipu_broker::{Advertised, Broker};
@@ -16,17 +17,16 @@ const FAILURES_EXPECTED: u32 = 2;
 /// Starts the checks. It omits the addresses that the settings declare to be in another network.
 pub(crate) fn check(config: &Config, broker: &Broker, tasks: &TaskGroup) {
     let listeners = &config.listeners;
-    let client = Some((Advertised::CLIENT, listeners.client, listeners.client_advertise.clone()));
-    let client = client.filter(|(.., address)| !config.http.node_addresses.contains_key(address));
-    let kafka = listeners.kafka.iter().find(|it| it.name == "kafka");
-    let kafka =
-        kafka.and_then(|it| Some((it.name, it.address, it.advertise.as_ref()?.to_string())));
+    if !config.http.node_addresses.contains_key(&listeners.client_advertise) {
+        let advertised = listeners.client_advertise.clone();
+        check_listener(broker, Advertised::CLIENT, listeners.client, advertised, tasks);
+    }
 
-    for (listener, bound, address) in client.into_iter().chain(kafka) {
-        if address != bound.to_string() {
-            broker.advertised().watch(listener, &address);
-            tasks.spawn("advertised", OnExit::Log, connect(broker.clone(), listener, address));
-        }
+    // The address of `kafka-external` is always in another network.
+    if let Some(kafka) = listeners.kafka.iter().find(|listener| listener.name == "kafka")
+        && let Some(advertised) = &kafka.advertise
+    {
+        check_listener(broker, kafka.name, kafka.address, advertised.to_string(), tasks);
     }
 
     if listeners.http.is_some() {
@@ -37,19 +37,37 @@ pub(crate) fn check(config: &Config, broker: &Broker, tasks: &TaskGroup) {
     }
 }
 
+/// Starts the check of a listener, unless it advertises the address to which it is bound.
+fn check_listener(
+    broker: &Broker,
+    listener: &'static str,
+    bound: SocketAddr,
+    advertised: String,
+    tasks: &TaskGroup,
+) {
+    if advertised != bound.to_string() {
+        broker.advertised().watch(listener, &advertised);
+        tasks.spawn("advertised", OnExit::Log, connect(broker.clone(), listener, advertised));
+    }
+}
+
 /// Checks an entry of `http.node-addresses` while its node is alive. The setting may also list nodes
 /// that are down or do not exist yet.
 async fn connect_mapped(broker: Broker, advertised: String, address: String) {
     let mut failures = 0_u32;
     loop {
-        let mut failure = None;
+        let mut reported_failure = None;
         if broker.peer_at(&advertised).is_some() {
             let Err(error) = quipu_tls::tcp(&address, INTERVAL).await else { break };
-            failure = Some(anyhow::Error::from(error).root_cause().to_string());
+            failures = failures.saturating_add(1);
+            if failures > FAILURES_EXPECTED {
+                reported_failure = Some(anyhow::Error::from(error).root_cause().to_string());
+            }
+        } else {
+            failures = 0;
         }
 
-        failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
-        broker.advertised().note_mapped(&address, failure.filter(|_| failures > FAILURES_EXPECTED));
+        broker.advertised().note_mapped(&address, reported_failure);
         tokio::time::sleep(INTERVAL).await;
     }
     broker.advertised().note_mapped(&address, None);
@@ -58,7 +76,9 @@ async fn connect_mapped(broker: Broker, advertised: String, address: String) {
 async fn connect(broker: Broker, listener: &'static str, address: String) {
     while let Err(error) = quipu_tls::tcp(&address, INTERVAL).await {
         let why = anyhow::Error::from(error).root_cause().to_string();
-        if !broker.advertised().note_failure(listener, why) {
+        let is_unconfirmed = broker.advertised().note_failure(listener, why);
+        if !is_unconfirmed {
+            // A client has used the address in the meantime.
             return;
         }
         tokio::time::sleep(INTERVAL).await;

@@ -111,6 +111,16 @@ pub struct ListenersConfig {
     pub http_hosts: quipu_connections::Hosts,
 }
 
+impl ListenersConfig {
+    /// The names and addresses of the Kafka ports and the gateway's ports that are open.
+    pub(crate) fn optional_ports(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+        let kafka = self.kafka.iter().map(|port| (port.name, port.address));
+        let http =
+            self.schema_registry.iter().chain(&self.http).map(|port| (port.name, port.address));
+        kafka.chain(http)
+    }
+}
+
 /// A port that the gateway serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpListener {

@@ -1,6 +1,6 @@
 //! Measures and reports free disk space, so that writes can be refused before the disk is full.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::reserve;
 /// Interval between measurements.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum interval between measurements. It applies when an early measurement has been requested.
-const INTERVAL_DUE: Duration = Duration::from_millis(20);
+const INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// The required free space is capped at the disk size divided by this number, whatever
 /// `storage.min-free` is set to.
 const PART_OF_DISK: u64 = 10;
@@ -38,7 +38,7 @@ pub(crate) struct DiskGauge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) free: u64,
-    pub(crate) whole: u64,
+    pub(crate) total: u64,
 }
 
 /// Registers descriptions.
@@ -63,40 +63,38 @@ impl DiskGauge {
             let dir = self.dir.clone();
             let keeps_reserve = self.min_free > 0;
             let journal_dir = self.journal_dir.clone();
-            let look = move || {
-                if let Ok(space) = measure(&journal_dir) {
-                    gauge!(JOURNAL_FREE).set(space.free as f64);
-                    gauge!(JOURNAL_TOTAL).set(space.whole as f64);
-                }
+            let measurement = run_blocking(move || {
+                publish_journal_space(&journal_dir);
                 let space = measure(&dir)?;
-                if keeps_reserve && let Err(error) = reserve::keep(&dir, space) {
+                if keeps_reserve && let Err(error) = reserve::adjust(&dir, space) {
                     tracing::debug!(%error, "cannot adjust the disk reserve");
                 }
                 Ok::<_, std::io::Error>(space)
-            };
+            });
 
-            match run_blocking(look).await {
+            match measurement.await {
                 Ok(Ok(space)) => self.publish_space(space),
                 Ok(Err(error)) => tracing::warn!(%error, "the disk cannot be measured"),
-                Err(_) => return,
+                Err(_job_lost) => return,
             }
 
-            tokio::time::sleep(INTERVAL_DUE).await;
+            tokio::time::sleep(INTERVAL_MIN).await;
+            // The next measurement follows a request for one or the timeout, whichever is first.
             let due = self.consensus.disk().measurement_due();
-            let _ = tokio::time::timeout(INTERVAL.saturating_sub(INTERVAL_DUE), due).await;
+            let _ = tokio::time::timeout(INTERVAL.saturating_sub(INTERVAL_MIN), due).await;
         }
     }
 
     fn publish_space(&self, space: Space) {
-        let required = required(self.min_free, space.whole);
+        let required = required_bytes(self.min_free, space.total);
         let free = space.free;
         gauge!(FREE).set(free as f64);
         gauge!(REQUIRED).set(required as f64);
-        gauge!(TOTAL).set(space.whole as f64);
+        gauge!(TOTAL).set(space.total as f64);
 
-        let news = self.consensus.disk_measured(free, required);
+        let new_state = self.consensus.disk_measured(free, required);
         gauge!(STATE).set(state(space.free, required, self.consensus.disk().full().is_some()));
-        match news {
+        match new_state {
             None => {}
             Some(DiskState::Enough) => {
                 tracing::info!(free, required, "the disk has enough free space again")
@@ -116,24 +114,37 @@ impl DiskGauge {
     }
 }
 
-pub(crate) fn measure(dir: &std::path::Path) -> std::io::Result<Space> {
-    let found = rustix::fs::statvfs(dir)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Ok(Space { free: bytes(found.f_bavail), whole: bytes(found.f_blocks) })
+/// Sets the gauges of the journal's disk. No decision depends on them, so a failure is ignored.
+fn publish_journal_space(journal_dir: &Path) {
+    if let Ok(space) = measure(journal_dir) {
+        gauge!(JOURNAL_FREE).set(space.free as f64);
+        gauge!(JOURNAL_TOTAL).set(space.total as f64);
+    }
+}
+
+pub(crate) fn measure(dir: &Path) -> std::io::Result<Space> {
+    let stats = rustix::fs::statvfs(dir)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Ok(Space { free: bytes(stats.f_bavail), total: bytes(stats.f_blocks) })
 }
 
 /// The value of the [`STATE`] gauge.
 fn state(free: u64, required: u64, is_full: bool) -> f64 {
-    match (is_full, free < required.saturating_mul(2)) {
-        (true, _) => 2.0,
-        (false, true) => 1.0,
-        (false, false) => 0.0,
+    const ENOUGH: f64 = 0.0;
+    const LOW: f64 = 1.0;
+    const FULL: f64 = 2.0;
+    if is_full {
+        FULL
+    } else if free < required.saturating_mul(2) {
+        LOW
+    } else {
+        ENOUGH
     }
 }
 
-/// The free bytes below which writes are refused, on a disk of `whole` bytes.
-pub(crate) fn required(min_free: u64, whole: u64) -> u64 {
-    min_free.min(whole / PART_OF_DISK)
+/// The free bytes below which writes are refused, on a disk of `total` bytes.
+pub(crate) fn required_bytes(min_free: u64, total: u64) -> u64 {
+    min_free.min(total / PART_OF_DISK)
 }
 
 #[cfg(test)]
@@ -142,9 +153,9 @@ mod tests {
 
     #[test]
     fn the_setting_counts_unless_the_disk_is_small() {
-        assert_eq!(required(1_000, 1 << 40), 1_000);
-        assert_eq!(required(1_000, 5_000), 500);
-        assert_eq!(required(0, 5_000), 0);
+        assert_eq!(required_bytes(1_000, 1 << 40), 1_000);
+        assert_eq!(required_bytes(1_000, 5_000), 500);
+        assert_eq!(required_bytes(0, 5_000), 0);
     }
 
     #[test]
@@ -160,8 +171,8 @@ mod tests {
 
     #[test]
     fn a_directory_is_measured() {
-        let space = measure(std::path::Path::new("/")).expect("the root directory can be measured");
-        assert!(space.whole > 0 && space.free <= space.whole, "{space:?}");
-        assert!(measure(std::path::Path::new("/nowhere/at/all")).is_err());
+        let space = measure(Path::new("/")).expect("the root directory can be measured");
+        assert!(space.total > 0 && space.free <= space.total, "{space:?}");
+        assert!(measure(Path::new("/nowhere/at/all")).is_err());
     }
 }

@@ -55,12 +55,12 @@ pub(crate) async fn serve(
         .await
         .with_context(|| format!("cannot listen on listeners.metrics {address}"))?;
 
-    let upkeep = routes.metrics.clone();
+    let recorder = routes.metrics.clone();
     let hosts = routes.hosts.clone();
     let mut app = Router::new();
     if cfg!(feature = "failpoints") {
         // Lets tests arm failpoints on the current leader without restarting it.
-        app = app.route("/failpoints", put(arm));
+        app = app.route("/failpoints", put(arm_failpoints));
     }
     let app = app
         .route("/metrics", get(metrics_text))
@@ -69,8 +69,8 @@ pub(crate) async fn serve(
         .route("/health/ready", get(ready))
         .route("/health/cluster", get(cluster))
         .with_state(routes)
-        .layer(middleware::from_fn_with_state(hosts, answer_once))
-        .into_make_service_with_connect_info::<Caller>();
+        .layer(middleware::from_fn_with_state(hosts, serve_once))
+        .into_make_service_with_connect_info::<Client>();
 
     let port = MetricsPort(Port::new(listener, "metrics", limits, clock));
     tasks.spawn("http", OnExit::StopNode, async move {
@@ -82,7 +82,7 @@ pub(crate) async fn serve(
     tasks.spawn("metrics-upkeep", OnExit::StopNode, async move {
         loop {
             tokio::time::sleep(telemetry::UPKEEP_INTERVAL).await;
-            upkeep.run_upkeep();
+            recorder.run_upkeep();
         }
     });
     Ok(())
@@ -97,8 +97,8 @@ impl axum::serve::Listener for MetricsPort {
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         let connection = self.0.accept().await;
-        let from = connection.peer_addr();
-        (connection, from)
+        let address = connection.peer_addr();
+        (connection, address)
     }
 
     fn local_addr(&self) -> std::io::Result<SocketAddr> {
@@ -108,34 +108,37 @@ impl axum::serve::Listener for MetricsPort {
 
 /// The client that sent a request.
 #[derive(Clone)]
-struct Caller(ConnectionHandle, IpAddr);
+struct Client {
+    connection: ConnectionHandle,
+    address: IpAddr,
+}
 
-impl Connected<IncomingStream<'_, MetricsPort>> for Caller {
+impl Connected<IncomingStream<'_, MetricsPort>> for Client {
     fn connect_info(stream: IncomingStream<'_, MetricsPort>) -> Self {
-        Self(stream.io().visitor().clone(), stream.io().peer_addr().ip())
+        Self { connection: stream.io().visitor().clone(), address: stream.io().peer_addr().ip() }
     }
 }
 
 /// Serves one request per connection, so that no idle connection stays open. The next scrape opens
 /// a new connection.
-async fn answer_once(
+async fn serve_once(
     State(hosts): State<Hosts>,
-    ConnectInfo(Caller(visitor, address)): ConnectInfo<Caller>,
+    ConnectInfo(Client { connection, address }): ConnectInfo<Client>,
     request: Request,
     next: Next,
 ) -> Response {
-    visitor.mark_valid();
-    let checked = hosts.check(request.headers().get(HOST).map(HeaderValue::as_bytes), address);
-    let mut response = match checked {
+    connection.mark_valid();
+    let host_check = hosts.check(request.headers().get(HOST).map(HeaderValue::as_bytes), address);
+    let mut response = match host_check {
         Ok(()) => next.run(request).await,
         Err(why) => (StatusCode::MISDIRECTED_REQUEST, why).into_response(),
     };
 
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    response.map(|body| Body::new(ResponseBody::new(body, Some(visitor), None)))
+    response.map(|body| Body::new(ResponseBody::new(body, Some(connection), None)))
 }
 
-async fn arm(text: String) -> Result<(), (StatusCode, String)> {
+async fn arm_failpoints(text: String) -> Result<(), (StatusCode, String)> {
     quipu_failpoint::arm(&text, quipu_failpoint_names::is_known)
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
 }
@@ -159,30 +162,30 @@ async fn metrics_text(State(routes): State<Routes>) -> impl IntoResponse {
 }
 
 async fn started(State(routes): State<Routes>) -> impl IntoResponse {
-    answer(match routes.progress.broker() {
+    health_response(match routes.progress.broker() {
         Some(_) => Vec::new(),
         None => vec![routes.progress.phase()],
     })
 }
 
 async fn ready(State(routes): State<Routes>) -> impl IntoResponse {
-    answer(problems(&routes, Broker::ready_problems))
+    health_response(problems(&routes, Broker::ready_problems))
 }
 
 async fn cluster(State(routes): State<Routes>) -> impl IntoResponse {
-    answer(problems(&routes, Broker::cluster_problems))
+    health_response(problems(&routes, Broker::cluster_problems))
 }
 
-fn problems(routes: &Routes, look: fn(&Broker) -> Vec<Problem>) -> Vec<String> {
+fn problems(routes: &Routes, check: fn(&Broker) -> Vec<Problem>) -> Vec<String> {
     match routes.progress.broker() {
-        Some(broker) => sentences(&look(&broker)),
+        Some(broker) => sentences(&check(&broker)),
         None => vec![routes.progress.phase()],
     }
 }
 
 /// Responds with 200 if there are no problems and 503 otherwise. The body always lists the
 /// problems.
-fn answer(problems: Vec<String>) -> impl IntoResponse {
+fn health_response(problems: Vec<String>) -> impl IntoResponse {
     let status = if problems.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(serde_json::json!({ "ok": problems.is_empty(), "problems": problems })))
 }

@@ -14,6 +14,8 @@ use hyper_util::rt::TokioIo;
 use quipu_runtime::run_blocking;
 use quipu_tls::Https;
 
+const HTTPS_PORT: u16 = 443;
+const ERROR_CHARS_MAX: usize = 1_000;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const CONNECT_WAIT: Duration = Duration::from_secs(5);
 const REQUEST_WAIT: Duration = Duration::from_secs(15);
@@ -36,7 +38,8 @@ pub async fn request(
 
 /// Formats an error that may quote a server's response.
 pub(crate) fn one_line(error: &anyhow::Error) -> String {
-    format!("{:.1000}", format!("{error:#}").replace(char::is_control, " "))
+    let line = format!("{error:#}").replace(char::is_control, " ");
+    line.chars().take(ERROR_CHARS_MAX).collect()
 }
 
 async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(StatusCode, Bytes)> {
@@ -45,7 +48,7 @@ async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(Statu
         bail!("the URL must begin with https://");
     };
     let host = authority.host();
-    let port = authority.port_u16().unwrap_or(443);
+    let port = authority.port_u16().unwrap_or(HTTPS_PORT);
 
     *request.uri_mut() = uri.path_and_query().map_or("/", |it| it.as_str()).parse()?;
     request.headers_mut().insert(HOST, authority.as_str().parse()?);
@@ -58,9 +61,13 @@ async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(Statu
 
     let exchange = pin!(async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await;
-        anyhow::Ok((head.status, body.context("the response is incomplete, or larger than 1 MiB")?))
+        let bytes = to_bytes(Body::new(body), RESPONSE_BYTES_MAX)
+            .await
+            .context("the response is incomplete, or larger than 1 MiB")?;
+        anyhow::Ok((head.status, bytes))
     });
+
+    // The exchange makes progress only while the connection is polled.
     match select(exchange, Box::pin(connection)).await {
         Either::Left((response, _)) => response,
         // The end of the body, or the connection's error, is already queued.

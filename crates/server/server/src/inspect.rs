@@ -55,10 +55,10 @@ pub fn tables(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<(PathBuf, Progr
 /// # Errors
 /// If the disk cannot be measured.
 pub fn free_and_required(dir: &Path) -> anyhow::Result<(u64, u64)> {
-    let own = ["node.id=1".to_owned(), format!("node.data-dir={}", dir.display())];
-    let config = Config::from_layers(&Layers::defaults().flags(own.iter().map(String::as_str))?)?;
+    let flags = ["node.id=1".to_owned(), format!("node.data-dir={}", dir.display())];
+    let config = Config::from_layers(&Layers::defaults().flags(flags.iter().map(String::as_str))?)?;
     let space = disk_gauge::measure(dir)?;
-    Ok((space.free, disk_gauge::required(config.storage.min_free, space.whole)))
+    Ok((space.free, disk_gauge::required_bytes(config.storage.min_free, space.total)))
 }
 
 /// Whether a directory is absent or empty, as it is when its volume is not mounted or is new.

@@ -23,12 +23,12 @@ struct Discovery {
 }
 
 /// Starts the task that keeps the keys up to date. It is idle while the cluster has no issuer.
-pub(crate) fn keep(gate: Gate, tasks: &TaskGroup) {
+pub(crate) fn spawn_refresh(gate: Gate, tasks: &TaskGroup) {
     tasks.spawn("issuer-keys", OnExit::StopNode, async move {
-        let fetch = |issuer| async move {
+        gate.keep_issuer_keys(|issuer| async move {
             Box::pin(fetch(issuer)).await.map_err(|error| https::one_line(&error))
-        };
-        gate.keep_issuer_keys(fetch).await;
+        })
+        .await;
     });
 }
 
@@ -51,10 +51,13 @@ struct Client {
 }
 
 impl Client {
-    /// Blocks.
+    /// Reads the issuer's token file, if it has one. Blocks.
     fn of(Issuer { ca, keys_token_file: path, .. }: &Issuer) -> anyhow::Result<Self> {
-        let read = || read_token(path).with_context(|| format!("keys-token-file {path}"));
-        let authorization = (!path.is_empty()).then(read).transpose()?;
+        let authorization = if path.is_empty() {
+            None
+        } else {
+            Some(read_token(path).with_context(|| format!("keys-token-file {path}"))?)
+        };
         Ok(Self { ca: ca.clone(), authorization })
     }
 
@@ -76,9 +79,10 @@ impl Client {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
 
-        let response = https::request(request, Some(&self.ca)).await;
-        let (status, body) = response.map_err(anyhow::Error::msg)?;
-        check_status(status).map(|()| body)
+        let (status, body) =
+            https::request(request, Some(&self.ca)).await.map_err(anyhow::Error::msg)?;
+        check_status(status)?;
+        Ok(body)
     }
 }
 

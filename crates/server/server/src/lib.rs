@@ -38,7 +38,7 @@ use quipu_runtime::{Clock, Fatal, StopReason, TaskGroup};
 
 use config::Config;
 use progress::StartProgress;
-use startup::HttpPort;
+use startup::{HttpPort, HttpPorts};
 
 pub use quipu_listener::build_digest;
 pub use quipu_listener::kafka::reference as kafka_reference;
@@ -84,13 +84,16 @@ pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> any
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(node(config, on_ready));
+    let outcome = runtime.block_on(run_node(config, on_ready));
     // Remaining blocking work must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     outcome
 }
 
-async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> anyhow::Result<()> {
+async fn run_node(
+    config: Config,
+    on_ready: impl FnOnce(Ready) + Send + 'static,
+) -> anyhow::Result<()> {
     let clock = Clock::system();
     let (fatal, mut reason) = Fatal::new();
     let probes = TaskGroup::root("probes", fatal.clone());
@@ -110,7 +113,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
     };
 
     tokio::select! {
-        ready = node.wait_ready() => ready?,
+        () = node.wait_ready() => {}
         reason = reason.wait() => bail!("{reason}"),
         name = signals.wait() => {
             tracing::info!(signal = name, "stopping");
@@ -118,7 +121,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
         }
     }
 
-    let [schema_registry, http] = std::mem::take(&mut node.http_ports);
+    let HttpPorts { schema_registry, http } = std::mem::take(&mut node.http_ports);
     on_ready(Ready {
         elapsed: clock.monotonic(),
         cluster: node.broker.cluster_id(),
@@ -135,7 +138,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
             let is_removed = matches!(reason, StopReason::Removed(_));
             ensure!(config.cluster.rejoins && is_removed, "{reason}");
             // A process that exited would be restarted, and would undo the removal by joining.
-            progress.idle(
+            progress.enter_idle(
                 "this node was removed from the cluster and is idle: stop it, or restart it to \
                  join as a new node",
             );

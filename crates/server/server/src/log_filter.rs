@@ -11,15 +11,24 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 
 static HANDLE: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
+/// A filter that replaces the configured one for some time.
+#[derive(Clone)]
+struct TemporaryFilter {
+    filter: String,
+    duration: Duration,
+}
+
 /// Parses a filter. A single word must be a level. `EnvFilter` would take a misspelled level for
 /// the name of a module, and silence all others.
 pub(crate) fn parse(text: &str) -> Result<EnvFilter, String> {
     EnvFilter::try_new(text).map_err(|error| error.to_string())?;
-    let is_wrong = |word: &&str| !word.contains('=') && word.parse::<LevelFilter>().is_err();
-    if let Some(word) = text.split(',').map(str::trim).find(is_wrong) {
-        return Err(format!(
-            "{word:?} is not a level: write off, error, warn, info, debug, trace or MODULE=LEVEL"
-        ));
+    for word in text.split(',').map(str::trim) {
+        if !word.contains('=') && word.parse::<LevelFilter>().is_err() {
+            return Err(format!(
+                "{word:?} is not a level: write off, error, warn, info, debug, trace or \
+                 MODULE=LEVEL"
+            ));
+        }
     }
     EnvFilter::try_new(format!("{text},{LOG_ALWAYS}=info")).map_err(|error| error.to_string())
 }
@@ -27,30 +36,36 @@ pub(crate) fn parse(text: &str) -> Result<EnvFilter, String> {
 /// The filter of the process's subscriber.
 pub(crate) fn layer(text: &str) -> Result<reload::Layer<EnvFilter, Registry>, String> {
     let (layer, handle) = reload::Layer::new(parse(text)?);
+    // If the handle is already set, an earlier subscriber is installed, and its handle must stay.
     let _ = HANDLE.set(handle);
     Ok(layer)
 }
 
 /// Lets operators change the filter for a limited time, until `tasks` is cancelled.
 pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
-    let (sender, mut wanted) = watch::channel(None::<(String, Duration)>);
+    let (sender, mut requests) = watch::channel(None::<TemporaryFilter>);
     let base = configured.clone();
-    broker.add_log_control(move |filter, duration| {
-        let whole = extended(&base, filter)?;
-        sender.send_replace((!filter.is_empty()).then(|| (whole.clone(), duration)));
-        Ok(whole)
+    broker.add_log_control(move |directives, duration| {
+        let filter = extend_filter(&base, directives)?;
+        if directives.is_empty() {
+            sender.send_replace(None);
+        } else {
+            sender.send_replace(Some(TemporaryFilter { filter: filter.clone(), duration }));
+        }
+        Ok(filter)
     });
 
     // Only this task applies filters, so the end of one cannot remove a later one.
     tasks.spawn("log-filter", OnExit::Log, async move {
-        while wanted.changed().await.is_ok() {
-            let mut current = wanted.borrow_and_update().clone();
-            while let Some((filter, duration)) = current {
+        while requests.changed().await.is_ok() {
+            let mut current = requests.borrow_and_update().clone();
+            while let Some(TemporaryFilter { filter, duration }) = current {
                 apply(&filter);
                 let seconds = duration.as_secs();
                 tracing::info!(target: LOG_ALWAYS, filter, seconds, "the log filter is changed");
-                current = match tokio::time::timeout(duration, wanted.changed()).await {
-                    Ok(Ok(())) => wanted.borrow_and_update().clone(),
+                current = match tokio::time::timeout(duration, requests.changed()).await {
+                    Ok(Ok(())) => requests.borrow_and_update().clone(),
+                    // The broker has stopped, or the filter has expired.
                     Ok(Err(_)) | Err(_) => None,
                 };
             }
@@ -62,10 +77,11 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
 }
 
 /// Prepares for a normal stop, during which openraft logs an error for each request in progress.
-pub(crate) fn stopping(configured: &str) {
+pub(crate) fn silence_openraft(configured: &str) {
     apply(&configured.replace("openraft=error", "openraft=off"));
 }
 
+/// Replaces the filter in use. Callers pass only texts that were validated before.
 fn apply(text: &str) {
     if let (Some(handle), Ok(filter)) = (HANDLE.get(), parse(text)) {
         // This fails only if the process has another subscriber.
@@ -75,8 +91,8 @@ fn apply(text: &str) {
 
 /// The configured filter with the directives of a request. These apply only to Quipu's modules and
 /// to openraft, because the libraries for HTTP and TLS may log the credentials of clients.
-fn extended(configured: &str, requested: &str) -> Result<String, String> {
-    let mut whole = configured.to_owned();
+fn extend_filter(configured: &str, requested: &str) -> Result<String, String> {
+    let mut filter = configured.to_owned();
     for directive in requested.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         parse(directive)?;
         let (module, level) = directive.split_once('=').unwrap_or(("quipu", directive));
@@ -87,9 +103,11 @@ fn extended(configured: &str, requested: &str) -> Result<String, String> {
                  quipu_consensus=debug; for {module:?}, set log.filter and restart the node"
             ));
         }
-        whole = format!("{whole},{module}={level}");
+        filter = format!("{filter},{module}={level}");
     }
-    parse(&whole).map(|_| whole)
+
+    parse(&filter)?;
+    Ok(filter)
 }
 
 #[cfg(test)]
@@ -98,7 +116,7 @@ mod tests {
 
     #[test]
     fn a_request_changes_the_level_of_quipu_and_openraft_only() {
-        let extend = |requested| extended("info,openraft=error", requested);
+        let extend = |requested| extend_filter("info,openraft=error", requested);
         assert_eq!(extend("").unwrap(), "info,openraft=error");
         assert_eq!(
             extend("debug, openraft=info").unwrap(),

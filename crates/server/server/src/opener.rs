@@ -32,7 +32,7 @@ impl OpenShard for Opener {
         shard: ShardId,
         replica: ReplicaId,
     ) -> BoxFuture<'static, Result<Shard, OpenError>> {
-        let residence = self.residence();
+        let local_replicas = self.local_replicas();
         let consensus = Arc::clone(&self.consensus);
         let journal = Arc::clone(&self.journal);
         let kv = self.kv.clone();
@@ -42,8 +42,10 @@ impl OpenShard for Opener {
         let tasks = self.tasks.clone();
 
         Box::pin(async move {
-            let claimed = run_residence_blocking(move || residence.claim(shard, replica)).await;
-            claimed.map_err(|source| OpenError::LocalReplicas { shard, source })?;
+            run_disk_job(move || local_replicas.claim(shard, replica))
+                .await
+                .map_err(|source| OpenError::LocalReplicas { shard, source })?;
+
             // Open the shard's part of the journal only after the claim, because the claim removes
             // the data that an earlier replica left in the journal.
             let journal = journal.group(shard);
@@ -57,20 +59,20 @@ impl OpenShard for Opener {
         shard: ShardId,
         partitions: Vec<(PartitionId, Option<MoveId>)>,
     ) -> BoxFuture<'static, Result<(), LocalReplicasError>> {
-        let residence = self.residence();
-        Box::pin(run_residence_blocking(move || residence.evict(shard, &partitions)))
+        let local_replicas = self.local_replicas();
+        Box::pin(run_disk_job(move || local_replicas.evict(shard, &partitions)))
     }
 
     fn residents(
         &self,
     ) -> BoxFuture<'static, Result<Vec<(ShardId, ReplicaId)>, LocalReplicasError>> {
-        let residence = self.residence();
-        Box::pin(run_residence_blocking(move || residence.residents()))
+        let local_replicas = self.local_replicas();
+        Box::pin(run_disk_job(move || local_replicas.residents()))
     }
 }
 
 impl Opener {
-    fn residence(&self) -> LocalReplicas {
+    fn local_replicas(&self) -> LocalReplicas {
         let kv = self.kv.clone();
         let journal = Arc::clone(&self.journal);
         let partitions = self.partitions.clone();
@@ -80,7 +82,7 @@ impl Opener {
 }
 
 /// Runs blocking work outside the runtime's worker threads.
-async fn run_residence_blocking<T: Send + 'static>(
+async fn run_disk_job<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, LocalReplicasError> + Send + 'static,
 ) -> Result<T, LocalReplicasError> {
     run_blocking(work).await.unwrap_or(Err(LocalReplicasError::Stopping))

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 /// Renders metrics pages on a blocking thread.
 #[derive(Clone, Default)]
 pub(crate) struct Pages {
-    begun: Arc<AtomicU64>,
+    renderings_started: Arc<AtomicU64>,
     last: Arc<Mutex<Page>>,
 }
 
@@ -25,19 +25,19 @@ struct Page {
 impl Pages {
     /// Returns a page whose rendering began after this call. At most one page is rendered at a
     /// time, even if its caller has stopped waiting.
-    pub(crate) async fn next(&self, make: impl FnOnce() -> String + Send + 'static) -> Bytes {
-        let before = self.begun.load(Ordering::Acquire);
+    pub(crate) async fn next(&self, render: impl FnOnce() -> String + Send + 'static) -> Bytes {
+        let started_before = self.renderings_started.load(Ordering::Acquire);
         let mut last = Arc::clone(&self.last).lock_owned().await;
-        if last.number > before {
+        if last.number > started_before {
             return last.text.clone();
         }
 
-        let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
-        let made = run_blocking(move || {
-            *last = Page { number, text: make().into() };
+        let number = self.renderings_started.fetch_add(1, Ordering::AcqRel) + 1;
+        let rendering = run_blocking(move || {
+            *last = Page { number, text: render().into() };
             last.text.clone()
         });
-        made.await.expect("rendering the metrics page does not panic")
+        rendering.await.expect("rendering the metrics page does not panic")
     }
 }
 

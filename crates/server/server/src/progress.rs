@@ -26,20 +26,20 @@ impl StartProgress {
     /// Reports the current startup phase.
     pub(crate) fn enter(&self, phase: &str) {
         tracing::info!(phase, "starting");
-        service_manager::status(phase);
+        service_manager::notify_status(phase);
         self.phase.store(Arc::new(phase.to_owned()));
     }
 
     /// Records that the broker is serving.
     pub(crate) fn finish(&self, broker: Broker) {
         self.broker.store(Some(Arc::new(broker)));
-        service_manager::status("serving");
+        service_manager::notify_status("serving");
     }
 
     /// Records that the broker no longer serves, although the process keeps running.
-    pub(crate) fn idle(&self, why: &str) {
+    pub(crate) fn enter_idle(&self, why: &str) {
         tracing::warn!("{why}");
-        service_manager::status(why);
+        service_manager::notify_status(why);
         self.phase.store(Arc::new(why.to_owned()));
         self.broker.store(None);
     }

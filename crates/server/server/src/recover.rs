@@ -56,36 +56,18 @@ impl Survivors {
     /// Fails if a directory is in use, cannot be read or belongs to another cluster, or if there is
     /// nothing to recover.
     pub fn open(dirs: &[PathBuf], without_journal: bool) -> anyhow::Result<Self> {
-        let mut disks = Vec::new();
-        let mut opened = BTreeSet::new();
-        for dir in dirs {
-            let whole = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.clone());
-            ensure!(opened.insert(whole), "{} is named twice: name it once", dir.display());
-            disks.push(Disk::open(dir, without_journal)?);
-        }
-
-        disks.sort_by_key(|disk| disk.node);
-        let twice = disks.windows(2).find(|pair| pair[0].node == pair[1].node);
-        if let Some([first, second]) = twice {
-            let node = first.node;
-            let first = first.dir.display();
-            let second = second.dir.display();
-            bail!(
-                "{first} and {second} both belong to node {node}: one is a copy; name only the \
-                 original"
-            );
-        }
-
+        let mut disks = open_disks(dirs, without_journal)?;
         let (cluster, target) = clusters(&disks)?;
-        let mut lasts = Vec::new();
+
+        let mut last_entries = Vec::new();
         for disk in &mut disks {
             let log = disk.log(ShardId::METADATA);
-            let machine =
-                disk.local.machine.as_mut().context("the metadata state machine is open")?;
-            lasts.push(machine.catch_up(&log)?);
+            last_entries.push(disk.machine_mut()?.catch_up(&log)?);
         }
 
-        let newest = (0..disks.len()).max_by_key(|at| lasts[*at]).context("name a directory")?;
+        let newest = (0..disks.len())
+            .max_by_key(|index| last_entries[*index])
+            .context("name a directory")?;
         let image = disks[newest].local.images.image();
         for Disk { node, dir, local, .. } in &disks {
             ensure!(
@@ -96,9 +78,9 @@ impl Survivors {
             );
         }
 
-        let holders = holders(&disks, &image);
+        let holders = newest_replicas(&disks, &image);
         let lost_nodes: Vec<NodeId> =
-            image.nodes.keys().copied().filter(|it| !is_left(&disks, *it)).collect();
+            image.nodes.keys().copied().filter(|it| !is_survivor(&disks, *it)).collect();
         let report = Report {
             cluster,
             answering: reachable_nodes(&image, &lost_nodes),
@@ -114,13 +96,7 @@ impl Survivors {
              changed: start them, and replace the others with `quipu node replace NODE`"
         );
 
-        let mut term = Term::new(lasts[newest].map_or(0, |last| last.term.get()) + 1);
-        for disk in &disks {
-            term = term.max(disk.log(ShardId::METADATA).next_term()?);
-        }
-        let last = lasts[newest].map_or(0, |last| last.index.get());
-        let begins_at = EntryId::new(term, LogIndex::new(last + VERSIONS_SKIPPED));
-
+        let begins_at = first_new_entry(&disks, last_entries[newest])?;
         let cluster = target.unwrap_or_else(|| ClusterId::new(uuid::Uuid::new_v4()));
         let survivors = disks.iter().map(|disk| disk.node).collect();
         let recovery = Recovery { cluster, survivors, holders };
@@ -133,26 +109,31 @@ impl Survivors {
         &self.report
     }
 
-    /// Calls `each` with the topic and partition of every missing batch that a damaged journal
+    /// Calls `visit` with the topic and partition of every missing batch that a damaged journal
     /// still contains. These batches cannot be applied, because earlier entries are lost. Blocks.
     ///
     /// # Errors
-    /// Fails if the batches cannot be read, or if `each` fails.
+    /// Fails if the batches cannot be read, or if `visit` fails.
     pub fn readable_events(
         &self,
-        mut each: impl FnMut(&str, u32, ValidatedBatch) -> anyhow::Result<()>,
+        mut visit: impl FnMut(&str, u32, ValidatedBatch) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let image = self.disks[self.newest].local.images.image();
-        let has_events =
-            |it: &&ShardReport| it.lost.as_ref().is_some_and(|lost| !lost.partitions.is_empty());
-        for shard in self.report.shards.iter().filter(has_events) {
+        for shard in &self.report.shards {
+            let has_lost_events =
+                shard.lost.as_ref().is_some_and(|lost| !lost.partitions.is_empty());
+            if !has_lost_events {
+                continue;
+            }
+
             let disk = self.disks.iter().find(|disk| Some(disk.node) == shard.newest_on);
             let lost = disk
                 .and_then(|disk| disk.lost(shard.shard))
                 .context("the report lists lost entries for this shard")?;
             disk::each_batch(lost, |partition, batch| {
-                let topic = image.topic_by_id(&partition.topic);
-                topic.map_or(Ok(()), |it| each(it.name.as_str(), partition.index.get(), batch))
+                // The events of a deleted topic are no longer needed.
+                let Some(topic) = image.topic_by_id(&partition.topic) else { return Ok(()) };
+                visit(topic.name.as_str(), partition.index.get(), batch)
             })?;
         }
         Ok(())
@@ -175,22 +156,30 @@ impl Survivors {
         }
 
         for (shard, (replica, node)) in &self.recovery.holders {
-            let disk = self.disks.iter().find(|disk| disk.node == *node);
-            disk.context("the node with the newest replica is a survivor")?
-                .log(*shard)
-                .force_single_member(*replica, *node)?;
+            let disk = self
+                .disks
+                .iter()
+                .find(|disk| disk.node == *node)
+                .context("the node with the newest replica is a survivor")?;
+            disk.log(*shard).force_single_member(*replica, *node)?;
         }
         for disk in &self.disks {
             disk.local.journal.flush()?;
         }
 
+        let founders = self.replace_metadata()?;
+        for disk in &self.disks {
+            disk.local.identity.end_recovery(cluster, founders.clone())?;
+        }
+        Ok(cluster)
+    }
+
+    /// Writes the metadata of the new cluster to every disk, with the newest disk as the only voter.
+    /// Returns the founders of the new cluster.
+    fn replace_metadata(&mut self) -> anyhow::Result<Vec<Founder>> {
         let version = MetadataVersion::new(self.begins_at.index.get());
-        let base = self.disks[self.newest]
-            .local
-            .machine
-            .as_ref()
-            .context("the metadata state machine is open")?;
-        let state = self.recovery.apply(base.state(), version);
+        let state = self.recovery.apply(self.disks[self.newest].machine()?.state(), version);
+
         let member = |disk: &Disk| (disk.local.identity.replica(), disk.node);
         let voter = member(&self.disks[self.newest]);
         let learners: Vec<_> = self.disks.iter().map(member).filter(|it| *it != voter).collect();
@@ -199,86 +188,133 @@ impl Survivors {
             membership: membership_since(self.begins_at, voter, &learners),
         };
 
+        let (voter_replica, _) = voter;
         for disk in &mut self.disks {
-            let machine =
-                disk.local.machine.as_mut().context("the metadata state machine is open")?;
-            machine.replace(state.clone(), applied.clone())?;
-            disk.log(ShardId::METADATA).reset_to_checkpoint(self.begins_at, voter.0);
+            disk.machine_mut()?.replace(state.clone(), applied.clone())?;
+            disk.log(ShardId::METADATA).reset_to_checkpoint(self.begins_at, voter_replica);
             disk.local.journal.flush()?;
         }
 
-        let founders = state.image.founders.iter();
-        let founders =
-            founders.map(|(node, directory)| Founder { node: *node, directory: *directory });
-        let founders: Vec<Founder> = founders.collect();
-        for disk in &self.disks {
-            disk.local.identity.end_recovery(cluster, founders.clone())?;
-        }
-        Ok(cluster)
+        let founders = state
+            .image
+            .founders
+            .iter()
+            .map(|(node, directory)| Founder { node: *node, directory: *directory })
+            .collect();
+        Ok(founders)
     }
 
     /// Saves the reason, the report and the old metadata for later inspection.
     fn save_previous_state(&self, folder: &str) -> anyhow::Result<()> {
+        // Keep the files of the first run. A resumed run would save the half-recovered state.
+        if self.report.is_resumed {
+            return Ok(());
+        }
+
         let report = serde_json::to_vec_pretty(&self.report)?;
-        let base = self.disks[self.newest]
-            .local
-            .machine
-            .as_ref()
-            .context("the metadata state machine is open")?;
-        let metadata = base.state().to_json();
-        let why = "quipu recover: this was cluster ";
-        let why = format!("{why}{}, which could not start any more\n", self.report.cluster);
+        let metadata = self.disks[self.newest].machine()?.state().to_json();
+        let cluster = self.report.cluster;
+        let reason =
+            format!("quipu recover: this was cluster {cluster}, which could not start any more\n");
 
         for Disk { local, .. } in &self.disks {
-            // Keep the files of the first run. A resumed run would save the half-recovered state.
-            if !self.report.is_resumed {
-                local.identity.keep(folder, METADATA_FILE, &metadata)?;
-                local.identity.keep(folder, REPORT_FILE, &report)?;
-                local.identity.keep(folder, REASON_FILE, why.as_bytes())?;
-            }
+            local.identity.keep(folder, METADATA_FILE, &metadata)?;
+            local.identity.keep(folder, REPORT_FILE, &report)?;
+            local.identity.keep(folder, REASON_FILE, reason.as_bytes())?;
         }
         Ok(())
     }
 }
 
+/// Opens the directories, which must belong to different nodes. Returns them sorted by node id.
+fn open_disks(dirs: &[PathBuf], without_journal: bool) -> anyhow::Result<Vec<Disk>> {
+    let mut disks = Vec::new();
+    let mut canonical_dirs = BTreeSet::new();
+    for dir in dirs {
+        // If the path cannot be resolved, opening the directory reports why.
+        let canonical_dir = std::fs::canonicalize(dir).unwrap_or_else(|_| dir.clone());
+        let is_first = canonical_dirs.insert(canonical_dir);
+        ensure!(is_first, "{} is named twice: name it once", dir.display());
+        disks.push(Disk::open(dir, without_journal)?);
+    }
+
+    disks.sort_by_key(|disk| disk.node);
+    if let Some([first, second]) = disks.windows(2).find(|pair| pair[0].node == pair[1].node) {
+        let node = first.node;
+        let first = first.dir.display();
+        let second = second.dir.display();
+        bail!(
+            "{first} and {second} both belong to node {node}: one is a copy; name only the \
+             original"
+        );
+    }
+    Ok(disks)
+}
+
+/// The entry at which the new metadata log begins, after an old log that ends at `last_entry`. Its
+/// term is above every term that a survivor knows.
+fn first_new_entry(disks: &[Disk], last_entry: Option<EntryId>) -> anyhow::Result<EntryId> {
+    let last_term = last_entry.map_or(0, |entry| entry.term.get());
+    let mut term = Term::new(last_term + 1);
+    for disk in disks {
+        term = term.max(disk.log(ShardId::METADATA).next_term()?);
+    }
+
+    let last_index = last_entry.map_or(0, |entry| entry.index.get());
+    Ok(EntryId::new(term, LogIndex::new(last_index + VERSIONS_SKIPPED)))
+}
+
 /// Returns the nodes whose addresses accept connections.
 fn reachable_nodes(image: &Image, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
-    let answers = |node: &NodeId| {
-        let record = image.nodes.get(node)?;
-        let addresses = [&record.address_peer, &record.address_client];
-        let answers = addresses.into_iter().find(|address| accepts_connections(address))?;
-        Some((*node, answers.clone()))
-    };
     std::thread::scope(|scope| {
-        let asked: Vec<_> = nodes.iter().map(|node| scope.spawn(move || answers(node))).collect();
-        asked.into_iter().filter_map(|asked| asked.join().ok().flatten()).collect()
+        let mut probes = Vec::new();
+        for &node in nodes {
+            probes.push((node, scope.spawn(move || reachable_address(image, node))));
+        }
+
+        let mut reachable = Vec::new();
+        for (node, probe) in probes {
+            if let Ok(Some(address)) = probe.join() {
+                reachable.push((node, address));
+            }
+        }
+        reachable
     })
 }
 
-fn accepts_connections(address: &str) -> bool {
-    let Ok(mut places) = address.to_socket_addrs() else { return false };
-    places.any(|place| TcpStream::connect_timeout(&place, CONNECT_WAIT).is_ok())
+/// The first of a node's addresses that accepts connections.
+fn reachable_address(image: &Image, node: NodeId) -> Option<String> {
+    let record = image.nodes.get(&node)?;
+    [&record.address_peer, &record.address_client]
+        .into_iter()
+        .find(|address| accepts_connections(address))
+        .cloned()
 }
 
-fn is_left(disks: &[Disk], node: NodeId) -> bool {
+fn accepts_connections(address: &str) -> bool {
+    let Ok(mut addresses) = address.to_socket_addrs() else { return false };
+    addresses.any(|resolved| TcpStream::connect_timeout(&resolved, CONNECT_WAIT).is_ok())
+}
+
+fn is_survivor(disks: &[Disk], node: NodeId) -> bool {
     disks.iter().any(|disk| disk.node == node)
 }
 
 /// Whether the nodes with intact journals form a quorum of every shard. If so, they can start
 /// without a recovery and then rebuild the replicas of the other nodes.
 fn can_start(disks: &[Disk], newest: usize, image: &Image) -> anyhow::Result<bool> {
-    let starts =
+    let is_intact =
         |node: NodeId| disks.iter().any(|disk| disk.node == node && disk.damage().is_none());
     let mut shards = image.shards.iter().filter(|(shard, _)| !image.is_idle(**shard));
-    let has_shards = shards.all(|(_, record)| record.has_majority_on(starts));
-    Ok(has_shards && disks[newest].has_metadata_majority(starts)?)
+    let has_shard_majorities = shards.all(|(_, record)| record.has_majority_on(is_intact));
+    Ok(has_shard_majorities && disks[newest].has_metadata_majority(is_intact)?)
 }
 
 /// Returns the cluster that all directories belong to, and the target cluster of an interrupted
 /// recovery.
 fn clusters(disks: &[Disk]) -> anyhow::Result<(ClusterId, Option<ClusterId>)> {
     let target = disks.iter().find_map(|disk| disk.local.identity.recovering());
-    let mut old = None;
+    let mut old_cluster = None;
     for disk in disks {
         let cluster = disk.local.identity.cluster();
         let dir = disk.dir.display();
@@ -286,7 +322,7 @@ fn clusters(disks: &[Disk]) -> anyhow::Result<(ClusterId, Option<ClusterId>)> {
             continue;
         }
 
-        let known = *old.get_or_insert(cluster);
+        let known = *old_cluster.get_or_insert(cluster);
         ensure!(known == cluster, "{dir} belongs to cluster {cluster}, the others to {known}");
         let recovering = disk.local.identity.recovering();
         ensure!(
@@ -294,21 +330,25 @@ fn clusters(disks: &[Disk]) -> anyhow::Result<(ClusterId, Option<ClusterId>)> {
             "{dir} was half recovered together with a different set of directories"
         );
     }
-    Ok((old.or(target).unwrap_or_default(), target))
+    Ok((old_cluster.or(target).unwrap_or_default(), target))
 }
 
 /// The replica of each shard with the most up-to-date log.
-fn holders(disks: &[Disk], image: &Image) -> BTreeMap<ShardId, (ReplicaId, NodeId)> {
-    let mut best: BTreeMap<ShardId, (EntryId, (ReplicaId, NodeId))> = BTreeMap::new();
+fn newest_replicas(disks: &[Disk], image: &Image) -> BTreeMap<ShardId, (ReplicaId, NodeId)> {
+    let mut candidates: BTreeMap<ShardId, (EntryId, ReplicaId, NodeId)> = BTreeMap::new();
     for disk in disks {
-        for (shard, replica) in &disk.residents {
-            let held = (*replica, disk.node);
-            let Some(last) = disk.log(*shard).last() else { continue };
-            if Recovery::is_replica(image, *shard, held) {
-                let known = best.entry(*shard).or_insert((last, held));
-                *known = (*known).max((last, held));
+        for &(shard, replica) in &disk.residents {
+            let Some(last_entry) = disk.log(shard).last() else { continue };
+            if !Recovery::is_replica(image, shard, (replica, disk.node)) {
+                continue;
+            }
+
+            // The later last entry wins, and the higher replica id breaks a tie.
+            let candidate = (last_entry, replica, disk.node);
+            if candidates.get(&shard).is_none_or(|best| candidate > *best) {
+                candidates.insert(shard, candidate);
             }
         }
     }
-    best.into_iter().map(|(shard, (_, held))| (shard, held)).collect()
+    candidates.into_iter().map(|(shard, (_, replica, node))| (shard, (replica, node))).collect()
 }

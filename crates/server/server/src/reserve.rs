@@ -23,19 +23,19 @@ const BYTES_MAX: u64 = 16 << 20;
 /// On a small disk, the size of each file is instead the disk size divided by this number.
 const PART_OF_DISK: u64 = 40;
 /// The reserve is released when free space falls below the size of one file divided by this number.
-const PART_LEFT: u64 = 2;
+const RELEASE_DIVISOR: u64 = 2;
 /// The reserve is allocated again when free space exceeds this multiple of one file's size.
-const TIMES_FREE: u64 = 8;
+const ALLOCATE_FACTOR: u64 = 8;
 
 /// Releases the `RUNNING` file if the disk is full, or allocates both files again if there is
 /// enough free space.
-pub(crate) fn keep(dir: &Path, space: Space) -> io::Result<()> {
-    let bytes = length(space);
+pub(crate) fn adjust(dir: &Path, space: Space) -> io::Result<()> {
+    let bytes = file_bytes(space);
     if is_full(space) {
         release(dir, RUNNING, bytes);
-    } else if space.free > bytes * TIMES_FREE {
+    } else if space.free > bytes * ALLOCATE_FACTOR {
         for name in [START, RUNNING] {
-            take(&dir.join(name), bytes)?;
+            allocate(&dir.join(name), bytes)?;
         }
     }
     Ok(())
@@ -43,39 +43,44 @@ pub(crate) fn keep(dir: &Path, space: Space) -> io::Result<()> {
 
 /// Releases both files if the node starts on a nearly full disk. The space that a start needs does
 /// not depend on the size of the disk.
-pub(crate) fn begin(dir: &Path, space: Space) {
+pub(crate) fn release_at_start(dir: &Path, space: Space) {
     if space.free < BYTES_MAX {
         for name in [RUNNING, START] {
-            release(dir, name, length(space));
+            release(dir, name, file_bytes(space));
         }
     }
 }
 
-fn take(path: &Path, bytes: u64) -> io::Result<()> {
+fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
     // An empty file is left by an allocation that failed or was interrupted by a crash.
-    if !fs::metadata(path).is_ok_and(|file| file.len() > 0) {
-        let file = File::create(path)?;
-        // Not every file system can preallocate space. On one that cannot, the file stays empty and
-        // there is no reserve.
-        if rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes).is_err() {
-            file.set_len(0)?;
-        }
+    let is_allocated = fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    if is_allocated {
+        return Ok(());
+    }
+
+    let file = File::create(path)?;
+    // Not every file system can preallocate space. On one that cannot, the file stays empty and
+    // there is no reserve.
+    if rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes).is_err() {
+        file.set_len(0)?;
     }
     Ok(())
 }
 
 fn release(dir: &Path, name: &str, bytes: u64) {
-    if fs::remove_file(dir.join(name)).is_ok() {
+    // Normally this fails because the file is already released. Otherwise the disk just stays full.
+    let removal = fs::remove_file(dir.join(name));
+    if removal.is_ok() {
         tracing::warn!(bytes, "the disk is full: releasing this node's reserved space");
     }
 }
 
 fn is_full(space: Space) -> bool {
-    space.free < length(space) / PART_LEFT
+    space.free < file_bytes(space) / RELEASE_DIVISOR
 }
 
-fn length(space: Space) -> u64 {
-    BYTES_MAX.min(space.whole / PART_OF_DISK)
+fn file_bytes(space: Space) -> u64 {
+    BYTES_MAX.min(space.total / PART_OF_DISK)
 }
 
 #[cfg(test)]
@@ -86,8 +91,8 @@ mod tests {
     fn the_reserve_exists_while_space_is_free_and_one_file_is_kept_for_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
         let [running, start] = [RUNNING, START].map(|name| dir.path().join(name));
-        let space = |free| Space { free, whole: 40 << 20 };
-        let look = |free| keep(dir.path(), space(free)).unwrap();
+        let space = |free| Space { free, total: 40 << 20 };
+        let look = |free| adjust(dir.path(), space(free)).unwrap();
         look(7 << 20);
         assert!(
             !running.exists() && !start.exists(),
@@ -99,11 +104,11 @@ mod tests {
             assert_eq!(fs::metadata(path).unwrap().len(), 1 << 20);
         }
         look(600 << 10);
-        begin(dir.path(), space(20 << 20));
+        release_at_start(dir.path(), space(20 << 20));
         assert!(running.exists() && start.exists());
         look(100);
         assert!(!running.exists() && start.exists());
-        begin(dir.path(), space(4 << 20));
+        release_at_start(dir.path(), space(4 << 20));
         assert!(!start.exists());
         look(20 << 20);
         assert!(running.exists() && start.exists());

@@ -45,21 +45,24 @@ impl SavedClock {
     fn write(&self, time: TimestampMs) -> io::Result<()> {
         let exists = self.disk.exists(&self.path);
         let mode = if exists { OpenMode::ReadWrite } else { OpenMode::CreateNew };
-        let note = format!("{:0DIGITS$}", time.get().max(0));
-        self.disk.open(&self.path, mode)?.write_all_at(note.as_bytes(), 0)
+        let digits = format!("{:0DIGITS$}", time.get().max(0));
+        self.disk.open(&self.path, mode)?.write_all_at(digits.as_bytes(), 0)
     }
 
     /// Saves the time periodically until cancelled.
     pub(crate) async fn run(self, node: Arc<Node>) {
         loop {
-            let trusted = node.trusted_time();
-            if let Some(time) = trusted {
-                let here = self.clone();
-                if let Ok(Err(error)) = run_blocking(move || here.write(time)).await {
-                    tracing::warn!(%error, "cannot save the current time to disk");
-                }
+            let Some(time) = node.trusted_time() else {
+                tokio::time::sleep(INTERVAL_FIRST).await;
+                continue;
+            };
+
+            let file = self.clone();
+            // If the job is lost, the file keeps an older time, as it does after a power cut.
+            if let Ok(Err(error)) = run_blocking(move || file.write(time)).await {
+                tracing::warn!(%error, "cannot save the current time to disk");
             }
-            tokio::time::sleep(trusted.map_or(INTERVAL_FIRST, |_| INTERVAL)).await;
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 }

@@ -1,7 +1,6 @@
 //! A node's security at run time: loads and reloads the TLS files, refuses to start an unprotected
 //! node by accident, and reports weaknesses to `quipu doctor`.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use anyhow::{Context, bail};
@@ -27,6 +26,10 @@ const RELOADS: &str = "quipu_tls_reloads_total";
 const EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(30 * 24);
 const RENEW: &str =
     "issue a new one and replace the files; the node reloads them without a restart";
+const RENEW_INTERMEDIATE: &str =
+    "replace it in the certificate's file; the node reloads it without a restart";
+const CHANGE_CA: &str = "change the CA, or remove it from the CA file if no certificate depends on \
+                         it: docs/how-to/certificates.md";
 const GUIDE: &str = "docs/how-to/secure.md";
 
 pub(crate) fn describe() {
@@ -59,16 +62,16 @@ pub struct Security {
     /// TLS between nodes.
     pub peer: Encryption,
     auth: AuthConfig,
-    ports: Vec<Arc<Watched>>,
+    ports: Vec<Arc<WatchedPort>>,
 }
 
 /// A port whose files are checked for changes.
 #[derive(Debug)]
-struct Watched {
+struct WatchedPort {
     name: &'static str,
     tls: Arc<PortTls>,
     /// Why the files on disk are not in use.
-    rejected: Mutex<Option<FileError>>,
+    reload_error: Mutex<Option<FileError>>,
 }
 
 fn now(clock: &Clock) -> Timestamp {
@@ -82,40 +85,32 @@ impl Security {
     /// Names the file, what is wrong with it, and the remedy.
     pub fn load(config: &Config, clock: &Clock) -> anyhow::Result<Self> {
         let settings = &config.security;
-        let mut ports = Vec::new();
-        let mut load = |name, port: &Option<PortConfig>, usage| {
-            let Some(PortConfig { is_required, files }) = port else {
-                return anyhow::Ok(Encryption::Off);
-            };
-            let loaded = PortTls::load(files.clone(), usage, now(clock));
-            let tls = Arc::new(loaded.with_context(|| format!("TLS on the {name} port"))?);
-            ports.push(Arc::new(Watched {
-                name,
-                tls: Arc::clone(&tls),
-                rejected: Mutex::default(),
-            }));
-            Ok(if *is_required { Encryption::Require(tls) } else { Encryption::Accept(tls) })
-        };
-
-        let advertised = config.listeners.client_advertise.rsplit_once(':');
-        let kafka = config
-            .listeners
-            .kafka
-            .iter()
-            .map(|port| port.advertise.clone().unwrap_or_else(|| port.address.into()).host);
-        let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().chain(kafka).collect();
+        let hosts = advertised_hosts(config);
         let usage = Usage::Clients { hosts, requires_certificate: settings.requires_certificate };
-        let client = load("client", &settings.client, usage)?;
+        let client = load_port("client", settings.client.as_ref(), usage, clock)?;
 
         let node = config.node.id.unwrap_or(NodeId::UNASSIGNED);
         let usage = Usage::Peers { node, names: settings.auth.node_names.clone() };
-        let peer = load("peer", &settings.peer, usage)?;
+        let peer = load_port("peer", settings.peer.as_ref(), usage, clock)?;
+
+        let mut ports = Vec::new();
+        for (name, encryption) in [("client", &client), ("peer", &peer)] {
+            if let Encryption::Accept(tls) | Encryption::Require(tls) = encryption {
+                ports.push(Arc::new(WatchedPort {
+                    name,
+                    tls: Arc::clone(tls),
+                    reload_error: Mutex::default(),
+                }));
+            }
+        }
 
         if let Some(oidc) = &config.http.oidc {
             check_oidc(oidc)?;
         }
-        let token = settings.admin_token.as_ref().map(|it| it.read_admin_token()).transpose()?;
-        let admin_token = token.map(|token| Digest::of(token.expose()));
+        let admin_token = match &settings.admin_token {
+            Some(source) => Some(Digest::of(source.read_admin_token()?.expose())),
+            None => None,
+        };
         Ok(Self { client, peer, auth: AuthConfig { admin_token, ..settings.auth.clone() }, ports })
     }
 
@@ -125,7 +120,7 @@ impl Security {
             return;
         }
         for port in &self.ports {
-            port.show();
+            port.publish_metrics();
         }
 
         let ports = self.ports.clone();
@@ -136,6 +131,7 @@ impl Security {
                 tokio::time::sleep(interval).await;
                 let ports = ports.clone();
                 let now = now(&clock);
+                // If the job is lost, the previous files stay in use until the next check.
                 let _ = run_blocking(move || {
                     let tls: Vec<&PortTls> = ports.iter().map(|port| &*port.tls).collect();
                     for (port, result) in ports.iter().zip(PortTls::reload(&tls, now)) {
@@ -155,49 +151,81 @@ impl Security {
         kafka: KafkaAddresses,
         journal: Weak<Journal>,
     ) -> Gate {
-        let of_settings = findings(config);
+        let settings_warnings = warnings_of_settings(config);
         let ports = self.ports.clone();
         let broker = broker.clone();
         broker.set_tls_ports(ports.iter().map(|port| (port.name, Arc::clone(&port.tls))).collect());
 
         Gate::new(broker.clone(), self.auth.clone(), move || {
-            let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
-            of_settings
-                .iter()
-                .cloned()
-                .chain(of_files)
-                .chain(broker.kafka_warnings(&kafka))
-                .chain(broker.audit().warnings())
-                .chain(journal.upgrade().and_then(|it| slow_disk::warning(it.stats().slow_flushes)))
-                .collect()
+            let mut warnings = settings_warnings.clone();
+            for port in &ports {
+                warnings.extend(port.warnings(now(broker.clock())));
+            }
+            warnings.extend(broker.kafka_warnings(&kafka));
+            warnings.extend(broker.audit().warnings());
+            if let Some(journal) = journal.upgrade()
+                && let Some(warning) = slow_disk::warning(journal.stats().slow_flushes)
+            {
+                warnings.push(warning);
+            }
+            warnings
         })
     }
 }
 
-impl Watched {
+/// The hosts under which clients reach the client port and the Kafka ports.
+fn advertised_hosts(config: &Config) -> Vec<String> {
+    let mut hosts = Vec::new();
+    if let Some((host, _port)) = config.listeners.client_advertise.rsplit_once(':') {
+        hosts.push(host.to_owned());
+    }
+    for listener in &config.listeners.kafka {
+        hosts.push(match &listener.advertise {
+            Some(address) => address.host.clone(),
+            None => listener.address.ip().to_string(),
+        });
+    }
+    hosts
+}
+
+/// Reads and checks the TLS files of a port. Blocks.
+fn load_port(
+    name: &str,
+    port: Option<&PortConfig>,
+    usage: Usage,
+    clock: &Clock,
+) -> anyhow::Result<Encryption> {
+    let Some(PortConfig { is_required, files }) = port else { return Ok(Encryption::Off) };
+    let tls = PortTls::load(files.clone(), usage, now(clock))
+        .map(Arc::new)
+        .with_context(|| format!("TLS on the {name} port"))?;
+    Ok(if *is_required { Encryption::Require(tls) } else { Encryption::Accept(tls) })
+}
+
+impl WatchedPort {
     fn record_reload(&self, result: Result<ReloadOutcome, FileError>) {
         let listener = self.name;
-        let mut rejected = self.rejected.lock();
+        let mut reload_error = self.reload_error.lock();
         match &result {
             Ok(ReloadOutcome::Unchanged) => {}
             Ok(ReloadOutcome::Changed) => {
                 counter!(RELOADS, "listener" => listener, "result" => "ok").increment(1);
                 let expires = self.tls.not_after();
                 tracing::info!(listener, %expires, "reloaded the TLS files");
-                self.show();
+                self.publish_metrics();
             }
             Err(error) => {
                 counter!(RELOADS, "listener" => listener, "result" => "failed").increment(1);
                 // The reason may contain the current time, so compare only the file.
-                if rejected.as_ref().is_none_or(|before| before.path != error.path) {
+                if reload_error.as_ref().is_none_or(|previous| previous.path != error.path) {
                     tracing::warn!(listener, %error, "cannot reload the TLS files; the previous ones stay in use");
                 }
             }
         }
-        *rejected = result.err();
+        *reload_error = result.err();
     }
 
-    fn show(&self) {
+    fn publish_metrics(&self) {
         let name = self.name;
         let seconds = |time: Timestamp| time.as_duration().as_secs_f64();
         gauge!(NOT_AFTER, "listener" => name).set(seconds(self.tls.not_after()));
@@ -212,22 +240,23 @@ impl Watched {
         }
     }
 
-    fn findings(&self, now: Timestamp) -> Vec<NodeWarning> {
+    fn warnings(&self, now: Timestamp) -> Vec<NodeWarning> {
         let name = self.name;
-        let rejected = self.rejected.lock().clone();
-        let mut findings = Vec::from_iter(rejected.map(|error| {
-            warning(
+        let mut warnings = Vec::new();
+        if let Some(error) = &*self.reload_error.lock() {
+            warnings.push(warning(
                 format!("the {name} port still uses its previous TLS files: {error}"),
                 "fix the file before the node restarts, because it would not start",
-            )
-        }));
+            ));
+        }
 
         let certificate = self.tls.certificate();
         // A short-lived certificate is renewed automatically, after two thirds of its lifetime.
-        let lead =
-            EXPIRY_WARNING.min(certificate.not_after.duration_since(certificate.not_before) / 4);
-        if (SignedDuration::ZERO..lead).contains(&certificate.not_after.duration_since(now)) {
-            findings.push(warning(
+        let lifetime = certificate.not_after.duration_since(certificate.not_before);
+        let warning_period = EXPIRY_WARNING.min(lifetime / 4);
+        let remaining = certificate.not_after.duration_since(now);
+        if (SignedDuration::ZERO..warning_period).contains(&remaining) {
+            warnings.push(warning(
                 format!(
                     "the certificate of the {name} port is valid only until {}",
                     certificate.not_after
@@ -236,28 +265,28 @@ impl Watched {
             ));
         }
 
-        let renew = "replace it in the certificate's file; the node reloads it without a restart";
-        let change = "change the CA, or remove it from the CA file if no certificate depends on it: \
-                      docs/how-to/certificates.md";
-        let intermediates = self.tls.intermediates().into_iter();
-        let signers = intermediates
-            .map(|it| ("intermediate certificate", it, renew))
-            .chain(self.tls.first_ca_to_expire().map(|it| ("CA", it, change)));
+        let mut signers = Vec::new();
+        for intermediate in self.tls.intermediates() {
+            signers.push(("intermediate certificate", intermediate, RENEW_INTERMEDIATE));
+        }
+        if let Some(ca) = self.tls.first_ca_to_expire() {
+            signers.push(("CA", ca, CHANGE_CA));
+        }
         for (kind, Certificate { subject, not_after, .. }, advice) in signers {
             if not_after.duration_since(now) < EXPIRY_WARNING {
                 let problem = format!(
                     "the {kind} of the {name} port is valid only until {not_after} ({subject})"
                 );
-                findings.push(warning(problem, advice));
+                warnings.push(warning(problem, advice));
             }
         }
 
         if let Some(due) = self.tls.crl_next_update().filter(|due| *due < now) {
             let problem =
                 format!("the revocation list of the {name} port was due for renewal at {due}");
-            findings.push(warning(problem, "copy the CA's current list to the path in tls.crl"));
+            warnings.push(warning(problem, "copy the CA's current list to the path in tls.crl"));
         }
-        findings
+        warnings
     }
 }
 
@@ -284,33 +313,36 @@ fn warning(problem: String, advice: &str) -> NodeWarning {
     }
 }
 
-/// The listeners that other machines can use without TLS or without logging in.
-fn unprotected(config: &Config) -> Option<String> {
+/// Names the listeners that other machines can use without TLS or without logging in, if any.
+fn describe_unprotected(config: &Config) -> Option<String> {
     let listeners = &config.listeners;
     let security = &config.security;
     let protects_clients = security.requires_tls() && security.requires_login();
-    let ports = [
+    let protects_peers = security.peer.as_ref().is_some_and(|port| port.is_required);
+    let mut ports = vec![
         ("client", listeners.client, protects_clients),
-        ("peer", listeners.peer, security.peer.as_ref().is_some_and(|port| port.is_required)),
+        ("peer", listeners.peer, protects_peers),
     ];
+    for (name, address) in listeners.optional_ports() {
+        ports.push((name, address, protects_clients));
+    }
 
-    let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, protects_clients));
-    let http = listeners.schema_registry.iter().chain(&listeners.http);
-    let http = http.map(|port| (port.name, port.address, protects_clients));
-    let is_open = |(_, address, is_protected): &(_, SocketAddr, bool)| {
-        !is_protected && !address.ip().to_canonical().is_loopback()
-    };
+    let mut open_ports = Vec::new();
+    for (name, address, is_protected) in ports {
+        if !is_protected && !address.ip().to_canonical().is_loopback() {
+            open_ports.push(format!("listeners.{name} ({address})"));
+        }
+    }
+    if open_ports.is_empty() {
+        return None;
+    }
 
-    let open = ports.into_iter().chain(kafka).chain(http).filter(is_open);
-    let open: Vec<String> =
-        open.map(|(name, address, _)| format!("listeners.{name} ({address})")).collect();
-    (!open.is_empty()).then(|| {
-        format!("other machines can use {} without TLS or without logging in", open.join(" and "))
-    })
+    let names = open_ports.join(" and ");
+    Some(format!("other machines can use {names} without TLS or without logging in"))
 }
 
 /// The weaknesses of a node's settings.
-fn findings(config: &Config) -> Vec<NodeWarning> {
+fn warnings_of_settings(config: &Config) -> Vec<NodeWarning> {
     let security = &config.security;
     let accepts = |port: &Option<PortConfig>| port.as_ref().is_some_and(|port| !port.is_required);
     let settings = [
@@ -328,14 +360,15 @@ fn findings(config: &Config) -> Vec<NodeWarning> {
         )];
     }
 
-    Vec::from_iter(unprotected(config).map(|problem| NodeWarning {
+    let Some(problem) = describe_unprotected(config) else { return Vec::new() };
+    vec![NodeWarning {
         kind: WarningKind::Security,
         problem,
         advice: format!(
             "any client that reaches such a port can read and delete all data: see {GUIDE}"
         ),
         is_accepted: security.auth.is_insecure,
-    }))
+    }]
 }
 
 /// Refuses to start an unprotected node, unless the operator has accepted the risk.
@@ -343,7 +376,7 @@ pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
     if config.security.auth.is_insecure {
         return Ok(());
     }
-    let Some(problem) = unprotected(config) else { return Ok(()) };
+    let Some(problem) = describe_unprotected(config) else { return Ok(()) };
 
     let node = config.node.id.map_or_else(|| "--shared".to_owned(), |node| node.to_string());
     let advertised = &config.listeners.client_advertise;

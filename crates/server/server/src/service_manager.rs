@@ -7,17 +7,17 @@
 use sd_notify::NotifyState;
 
 /// Reports that the data is open and that the node responds to peers and probes.
-pub(crate) fn up() {
+pub(crate) fn notify_ready() {
     send_notification(&[NotifyState::Ready]);
 }
 
 /// Reports the current phase, which `systemctl status` shows.
-pub(crate) fn status(text: &str) {
+pub(crate) fn notify_status(text: &str) {
     send_notification(&[NotifyState::Status(text)]);
 }
 
 /// Reports that the process is shutting down.
-pub(crate) fn stopping() {
+pub(crate) fn notify_stopping() {
     send_notification(&[NotifyState::Stopping]);
 }
 

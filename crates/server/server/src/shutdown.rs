@@ -19,38 +19,39 @@ const TASKS_WAIT: Duration = Duration::from_secs(10);
 /// Stops the node. Acknowledged data is already on disk, so an orderly shutdown is needed only to
 /// make failover quick.
 pub(crate) async fn stop(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
-    service_manager::stopping();
+    service_manager::notify_stopping();
     close(node, config, tasks).await
 }
 
 /// As [`stop`], but the service manager is not notified, so the process may keep running.
 pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
     // A Kafka client looks up the leaders when its connection closes. If this node is still among
-    // them, librdkafka looks again only a second or two later.
-    let _ = tokio::time::timeout(TRANSFER_WAIT, hand_over(&node)).await;
+    // them, librdkafka looks again only a second or two later. After a timeout, the second attempt
+    // below transfers the remaining leaderships.
+    let _ = tokio::time::timeout(TRANSFER_WAIT, transfer_leaderships(&node)).await;
     node.listeners.cancel();
     tracing::info!("clients are no longer accepted");
 
     node.broker.stop_audit().await;
     // The first attempt may have timed out, or the controller may have moved a leadership back.
-    hand_over(&node).await;
+    transfer_leaderships(&node).await;
     node.broker.audit().close().await;
 
     let Node { consensus, journal, checkpointing, spans, .. } = node;
     checkpointing.cancel();
-    log_filter::stopping(&config.log.filter);
+    log_filter::silence_openraft(&config.log.filter);
     tracing::info!("groups are stopping");
     consensus.shutdown().await;
     tracing::info!("groups are stopped");
 
-    if !tasks.stop(TASKS_WAIT).await {
+    let have_tasks_ended = tasks.stop(TASKS_WAIT).await;
+    if !have_tasks_ended {
         tracing::warn!("some tasks did not end in time");
     }
 
     // A task that did not exit still holds the journal, in which case the journal cannot be closed.
     // Acknowledged data is on disk regardless.
-    let closing = std::sync::Arc::into_inner(journal);
-    match closing {
+    match std::sync::Arc::into_inner(journal) {
         Some(journal) => tokio::task::spawn_blocking(|| journal.close()).await??,
         None => tracing::warn!("the journal is still in use; what it acknowledged is on disk"),
     }
@@ -61,20 +62,23 @@ pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> any
 
 /// Transfers the leadership of each Raft group that this node leads to the most up-to-date other
 /// voter.
-async fn hand_over(node: &Node) {
+async fn transfer_leaderships(node: &Node) {
     for group in node.consensus.groups() {
         if group.leadership().is_none() {
             continue;
         }
 
-        let own = group.replica();
-        let members = group.members().into_iter();
-        let voters: BTreeSet<ReplicaId> =
-            members.filter(|member| member.is_voter).map(|member| member.replica).collect();
+        let own_replica = group.replica();
+        let voters: BTreeSet<ReplicaId> = group
+            .members()
+            .into_iter()
+            .filter(|member| member.is_voter)
+            .map(|member| member.replica)
+            .collect();
         let target = group
             .replication()
             .into_iter()
-            .filter(|(replica, at, _)| *replica != own && node.consensus.is_mutual(*at))
+            .filter(|(replica, peer, _)| *replica != own_replica && node.consensus.is_mutual(*peer))
             .filter(|(replica, _, _)| voters.contains(replica))
             .max_by_key(|(_, _, matched)| *matched);
         let Some((replica, to, _)) = target else { continue };

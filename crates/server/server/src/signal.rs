@@ -31,17 +31,19 @@ impl Signals {
     /// Waits for the next signal that stops the node, and returns its name. Cancel-safe.
     pub(crate) async fn wait(&mut self) -> &'static str {
         loop {
-            let (name, stops) = tokio::select! {
-                _ = self.terminate.recv() => ("SIGTERM", true),
-                _ = self.interrupt.recv() => ("SIGINT", true),
-                _ = self.hangup.recv() => ("SIGHUP", self.stops_on_hangup),
-                _ = self.user1.recv() => ("SIGUSR1", false),
-                _ = self.user2.recv() => ("SIGUSR2", false),
+            let ignored = tokio::select! {
+                _ = self.terminate.recv() => return "SIGTERM",
+                _ = self.interrupt.recv() => return "SIGINT",
+                _ = self.hangup.recv() => {
+                    if self.stops_on_hangup {
+                        return "SIGHUP";
+                    }
+                    "SIGHUP"
+                }
+                _ = self.user1.recv() => "SIGUSR1",
+                _ = self.user2.recv() => "SIGUSR2",
             };
-            if stops {
-                return name;
-            }
-            tracing::info!(signal = name, "signal ignored; changed settings need a restart");
+            tracing::info!(signal = ignored, "signal ignored; changed settings need a restart");
         }
     }
 }

@@ -10,7 +10,11 @@ const SLOW_FLUSHES_MIN: u64 = 8;
 
 /// The warning for `quipu doctor`, given the number of the latest flushes that were all slow.
 pub(crate) fn warning(slow_flushes: u64) -> Option<NodeWarning> {
-    (slow_flushes >= SLOW_FLUSHES_MIN).then(|| NodeWarning {
+    if slow_flushes < SLOW_FLUSHES_MIN {
+        return None;
+    }
+
+    Some(NodeWarning {
         kind: WarningKind::Disk,
         problem: format!(
             "its disk is slow: each of the last {slow_flushes} flushes of the journal took more \

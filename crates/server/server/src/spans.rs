@@ -35,22 +35,26 @@ pub(crate) fn start(config: &TracingConfig, node: NodeId) -> anyhow::Result<(Spa
     let Some(endpoint) = &config.endpoint else {
         return Ok((Spans::default(), Exporter::default()));
     };
-    let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
-    let exporter = exporter.with_context(|| format!("tracing.endpoint {endpoint}"))?;
+    let exporter = SpanExporter::builder()
+        .with_tonic()
+        .with_endpoint(endpoint)
+        .build()
+        .with_context(|| format!("tracing.endpoint {endpoint}"))?;
 
-    let roots = match config.one_in {
+    let root_sampler = match config.one_in {
         0 => Sampler::AlwaysOff,
         one_in => Sampler::TraceIdRatioBased(1.0 / one_in as f64),
     };
-    let about = [
+    let attributes = [
         KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
         KeyValue::new("service.instance.id", node.to_string()),
     ];
-    let resource = Resource::builder().with_service_name("quipu").with_attributes(about).build();
+    let resource =
+        Resource::builder().with_service_name("quipu").with_attributes(attributes).build();
 
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
-        .with_sampler(Sampler::ParentBased(Box::new(roots)))
+        .with_sampler(Sampler::ParentBased(Box::new(root_sampler)))
         .with_resource(resource)
         .build();
 

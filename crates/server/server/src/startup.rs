@@ -32,14 +32,16 @@ use tokio::net::{TcpListener, TcpSocket};
 use crate::config::Config;
 use crate::disk_gauge::DiskGauge;
 use crate::http::{self, Routes};
+use crate::opener::Opener;
 use crate::pages::Pages;
 use crate::progress::StartProgress;
 use crate::saved_clock::SavedClock;
 use crate::security::{self, Security};
 use crate::{descriptors, service_manager, spans, telemetry};
 pub use http_port::HttpPort;
-use local::{Found, Local};
-use rebuild::Lost;
+pub(crate) use http_port::HttpPorts;
+use local::{Local, OpenOutcome};
+use rebuild::DamagedNode;
 
 /// Delay before the metadata group's first checkpoint. It is short, so that a node that is killed
 /// repeatedly still completes a checkpoint.
@@ -61,16 +63,56 @@ pub struct Node {
     /// The advertised addresses of the Kafka ports.
     pub(crate) kafka: Vec<Address>,
     /// The ports of the schema registry and the console, until they are passed on in `Ready`.
-    pub(crate) http_ports: [Option<HttpPort>; 2],
+    pub(crate) http_ports: HttpPorts,
 }
 
 impl Node {
     /// Waits until clients can be served.
-    pub(crate) async fn wait_ready(&self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_ready(&self) {
         while !self.broker.ready_problems().is_empty() {
             tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
-        Ok(())
+    }
+}
+
+/// The ports for clients and peers. They are bound before the data is opened, so that a conflict
+/// fails the start immediately.
+struct Ports {
+    client: Port,
+    peer: Port,
+    kafka: Vec<kafka::KafkaPort>,
+    http: HttpPorts,
+}
+
+impl Ports {
+    fn bind(
+        config: &Config,
+        mut shares: Shares,
+        security: &Security,
+        clock: &Clock,
+    ) -> anyhow::Result<Self> {
+        let client_socket = bind("listeners.client", config.listeners.client)?;
+        let http = HttpPorts::bind(config, &mut shares, &security.client, clock)?;
+
+        // The client port and the Kafka ports divide the connections that the HTTP ports leave.
+        let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
+        let client = Port::new(client_socket, "client", client_limits, clock);
+        let kafka = kafka::bind(config, client_limits, clock)?;
+
+        let peer_socket = bind("listeners.peer", config.listeners.peer)?;
+        let peer = Port::new(peer_socket, "peer", shares.peer, clock);
+        Ok(Self { client, peer, kafka, http })
+    }
+
+    fn states(&self) -> Vec<PortState> {
+        let mut states = vec![self.client.state(), self.peer.state()];
+        for kafka in &self.kafka {
+            states.push(kafka.port.state());
+        }
+        for http in self.http.schema_registry.iter().chain(&self.http.http) {
+            states.push(http.port.state());
+        }
+        states
     }
 }
 
@@ -92,32 +134,22 @@ pub(crate) async fn start(
 
     let hosts = config.listeners.http_hosts.clone();
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
-    let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
+    let shares = Shares::new(descriptors::raise_limit(), config.limits.connections);
     http::serve(config.listeners.metrics, shares.metrics, routes, clock, probes).await?;
 
-    let listener = bind("listeners.client", config.listeners.client)?;
-    let http_ports = HttpPort::bind(config, &mut shares, &security.client, clock)?;
-    let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
-    let mut client_port = Port::new(listener, "client", client_limits, clock);
-    let kafka_ports = kafka::bind(config, client_limits, clock)?;
-    let listener = bind("listeners.peer", config.listeners.peer)?;
-    let mut peer_port = Port::new(listener, "peer", shares.peer, clock);
-
-    let mut ports = vec![client_port.state(), peer_port.state()];
-    ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
-    ports.extend(http_ports.iter().flatten().map(|http| http.port.state()));
+    let mut ports = Ports::bind(config, shares, &security, clock)?;
+    let port_states = ports.states();
 
     progress.enter("opening the data directory");
-    let both = (&mut peer_port, &mut client_port);
-    let (mut local, config) = open(config, &security, clock, tasks, progress, both).await?;
+    let (mut local, config) = open(config, &security, clock, tasks, progress, &mut ports).await?;
     let config = &config;
     let id = local.identity.node();
-    let own = local.identity.peer_identity();
+    let peer_identity = local.identity.peer_identity();
 
     progress.enter("joining the peers");
-    let consensus = consensus(config, &security, clock, tasks, own, &local.images);
-    serve_peers(&consensus, peer_port, tasks);
-    service_manager::up();
+    let consensus = start_consensus(config, &security, clock, tasks, peer_identity, &local.images);
+    serve_peers(&consensus, ports.peer, tasks);
+    service_manager::notify_ready();
 
     let gauge = DiskGauge {
         dir: config.node.data_dir.clone(),
@@ -137,18 +169,18 @@ pub(crate) async fn start(
         images: local.images.clone(),
         clock: clock.clone(),
         tasks: tasks.clone(),
-        settings: settings(config),
+        settings: bootstrap_settings(config),
     };
     let metadata = bootstrap.run(|phase| progress.enter(phase)).await?;
 
-    let addresses = kafka::addresses(&kafka_ports);
-    let publishing = metadata.clone().advertise_kafka(id, addresses.clone(), clock.clone());
+    let kafka_addresses = kafka::addresses(&ports.kafka);
+    let publishing = metadata.clone().advertise_kafka(id, kafka_addresses.clone(), clock.clone());
     tasks.spawn("kafka-addresses", OnExit::Log, publishing);
 
     progress.enter("opening shards");
     let checkpointing = tasks.child("checkpoints");
     let shards = Shards::new();
-    let noted = SavedClock::new(quipu_disk::real(), &config.node.data_dir);
+    let saved_clock = SavedClock::new(quipu_disk::real(), &config.node.data_dir);
 
     let node = quipu_node::Node::new(NodeEnv {
         id,
@@ -156,58 +188,77 @@ pub(crate) async fn start(
         metadata,
         shards: shards.clone(),
         clock: clock.clone(),
-        noted_time: noted.read(),
+        noted_time: saved_clock.read(),
         tasks: tasks.clone(),
     });
+    let broker = start_broker(config, &node, local.opener(&consensus, clock, tasks));
+    tasks.spawn("noted-time", OnExit::StopNode, saved_clock.run(node));
 
-    let queues = Queues::new(&node);
-    let groups = Coordinator::new(&node, config.storage.group_retention);
-    let env = HostingEnv {
-        opener: Arc::new(local.opener(&consensus, clock, tasks)),
-        retention_interval: config.storage.retention_interval,
-        scrub_interval: config.storage.scrub_interval,
-        duties: vec![groups.clone(), queues.clone()],
-    };
-    let index = quipu_streams::IndexLocation::Dir(config.node.data_dir.join("index"));
-    let broker =
-        Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index);
-    tasks.spawn("noted-time", OnExit::StopNode, noted.run(node));
-
-    let when = CheckpointConfig {
+    let checkpoint_config = CheckpointConfig {
         journal_bytes_max: config.storage.checkpoint_bytes,
         interval: config.storage.checkpoint_interval,
     };
-    spawn_checkpointer(when, shards, clock.clone(), &checkpointing);
-    checkpoint_metadata(&consensus, config.storage.checkpoint_interval, &checkpointing);
+    spawn_checkpointer(checkpoint_config, shards, clock.clone(), &checkpointing);
+    spawn_metadata_checkpointer(&consensus, config.storage.checkpoint_interval, &checkpointing);
 
     if let Some(audit) = &config.security.audit {
-        let started = broker.audit().start(audit.clone()).await;
-        started.with_context(|| format!("open the audit file in {}", audit.dir.display()))?;
+        broker
+            .audit()
+            .start(audit.clone())
+            .await
+            .with_context(|| format!("open the audit file in {}", audit.dir.display()))?;
     }
 
     let listeners = tasks.child("listeners");
     crate::log_filter::serve(&broker, config.log.filter.clone(), &listeners);
     let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
-    broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
+    broker.add_health_check(move || port_states.iter().filter_map(PortState::problem).collect());
     crate::advertised::check(config, &broker, &listeners);
 
-    let (requests, spans) = spans::start(&config.tracing, id)?;
-    let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
-    let gate = security.gate(config, &broker, addresses, Arc::downgrade(&local.journal));
-    crate::issuer_keys::keep(gate.clone(), &listeners);
+    let (request_spans, spans) = spans::start(&config.tracing, id)?;
+    let kafka = ports.kafka.iter().map(|port| port.config.advertised.clone()).collect();
+    let gate = security.gate(config, &broker, kafka_addresses, Arc::downgrade(&local.journal));
+    crate::issuer_keys::spawn_refresh(gate.clone(), &listeners);
 
-    for (port, config) in kafka_ports {
-        let gate = gate.clone();
-        let memory = memory.clone();
-        let spans = requests.clone();
-        let env = KafkaEnv { gate, encryption: security.client.clone(), memory, spans, config };
+    for kafka::KafkaPort { port, config } in ports.kafka {
+        let env = KafkaEnv {
+            gate: gate.clone(),
+            encryption: security.client.clone(),
+            memory: memory.clone(),
+            spans: request_spans.clone(),
+            config,
+        };
         quipu_listener::kafka::serve(port, env, &listeners);
     }
-    quipu_listener::serve(client_port, security.client, gate, memory, requests, &listeners)?;
+    quipu_listener::serve(ports.client, security.client, gate, memory, request_spans, &listeners)?;
 
     progress.finish(broker.clone());
-    let journal = local.journal;
-    Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, http_ports })
+    Ok(Node {
+        broker,
+        consensus,
+        journal: local.journal,
+        listeners,
+        checkpointing,
+        spans,
+        kafka,
+        http_ports: ports.http,
+    })
+}
+
+/// Starts the broker, with its queues, its group coordinator and the hosting of its shards.
+fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -> Broker {
+    let queues = Queues::new(node);
+    let groups = Coordinator::new(node, config.storage.group_retention);
+    let env = HostingEnv {
+        opener: Arc::new(opener),
+        retention_interval: config.storage.retention_interval,
+        scrub_interval: config.storage.scrub_interval,
+        duties: vec![groups.clone(), queues.clone()],
+    };
+    let hosting = Hosting::start(node, env);
+
+    let index = quipu_streams::IndexLocation::Dir(config.node.data_dir.join("index"));
+    Broker::start(Arc::clone(node), hosting, groups, queues, index)
 }
 
 fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -234,43 +285,56 @@ fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 /// Opens the data on disk. If votes or acknowledged entries may have been lost, the data is
-/// quarantined, provided that the other nodes can rebuild this node's replicas. Also returns the
-/// settings, in whose bootstrap list a node without a configured id now has its actual peers.
+/// quarantined, provided that the other nodes can rebuild this node's replicas.
+///
+/// Also returns the settings to use from now on. For a node without a configured id, the peers that
+/// it has found replace the bootstrap list.
 async fn open(
     config: &Config,
     security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
     progress: &StartProgress,
-    ports: (&mut Port, &mut Port),
+    ports: &mut Ports,
 ) -> anyhow::Result<(Local, Config)> {
     let identity = local::identify(config).await?;
 
     let mut config = config.clone();
-    let mut adopted = None;
+    let mut cluster_to_adopt = None;
     if config.node.id.is_none() {
-        let own = PeerIdentity { node: NodeId::UNASSIGNED, ..identity.peer_identity() };
-        let consensus = consensus(&config, security, clock, tasks, own, &Images::default());
+        let peer_identity = PeerIdentity { node: NodeId::UNASSIGNED, ..identity.peer_identity() };
+        let consensus =
+            start_consensus(&config, security, clock, tasks, peer_identity, &Images::default());
         let enrolled = enrol(&config, &identity, consensus, clock, progress, ports).await?;
         config.cluster.bootstrap = enrolled.peers;
-        adopted = Some((enrolled.cluster, enrolled.founders));
+        cluster_to_adopt = Some((enrolled.cluster, enrolled.founders));
         progress.enter("opening the journal");
     }
 
     let local = loop {
         let config = &config;
-        let (why, has_tables) = match local::open(config, &identity, tasks).await? {
-            Found::Whole(local) => break *local,
-            Found::Lost(why) => (why, true),
-            Found::TablesLost(why) => (why, false),
+        let outcome = local::open(config, &identity, tasks).await?;
+        let has_tables = !matches!(outcome, OpenOutcome::TablesLost(_));
+        let why = match outcome {
+            OpenOutcome::Intact(local) => break *local,
+            OpenOutcome::JournalLost(why) | OpenOutcome::TablesLost(why) => why,
         };
-        let node =
-            Lost { config, security, clock, tasks, identity: &identity, why: &why, has_tables };
+
+        // After the rebuild, the next attempt quarantines the old data and opens an empty journal.
+        let node = DamagedNode {
+            config,
+            security,
+            clock,
+            tasks,
+            identity: &identity,
+            why: &why,
+            has_tables,
+        };
         node.rebuild(progress).await?;
     };
 
     // Adopt the cluster only now, because a member without a journal refuses to start.
-    if let Some((cluster, founders)) = adopted {
+    if let Some((cluster, founders)) = cluster_to_adopt {
         tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders)).await??;
     }
     Ok((local, config))
@@ -284,24 +348,30 @@ async fn enrol(
     consensus: Arc<Consensus>,
     clock: &Clock,
     progress: &StartProgress,
-    (peer_port, client_port): (&mut Port, &mut Port),
+    ports: &mut Ports,
 ) -> anyhow::Result<Enrolled> {
-    let enrolment =
-        Enrolment::new(identity.clone(), Arc::clone(&consensus), clock.clone(), settings(config));
+    let enrolment = Enrolment::new(
+        identity.clone(),
+        Arc::clone(&consensus),
+        clock.clone(),
+        bootstrap_settings(config),
+    );
     let report = |phase: &str| {
-        service_manager::up();
+        service_manager::notify_ready();
         progress.enter(phase);
     };
 
-    // The clients of a single node have no other node to try, and it waits for none.
+    // A single node keeps its clients waiting: they have no other node to try, and its enrolment
+    // does not wait for other nodes.
     let is_alone = config.cluster.bootstrap.is_empty() && config.cluster.join.is_empty();
     let mut enrolling = pin!(enrolment.run(report));
-    let mut serving = pin!(quipu_consensus::serve_peers_on(Arc::clone(&consensus), peer_port));
+    let mut serving =
+        pin!(quipu_consensus::serve_peers_on(Arc::clone(&consensus), &mut ports.peer));
     let enrolled = loop {
         tokio::select! {
             enrolled = &mut enrolling => break enrolled?,
             served = &mut serving => bail!("the peer listener failed: {served:?}"),
-            client = client_port.accept(), if !is_alone => drop(client),
+            client = ports.client.accept(), if !is_alone => drop(client),
         }
     };
 
@@ -309,12 +379,12 @@ async fn enrol(
     Ok(enrolled)
 }
 
-fn consensus(
+fn start_consensus(
     config: &Config,
     security: &Security,
     clock: &Clock,
     tasks: &TaskGroup,
-    own: PeerIdentity,
+    peer_identity: PeerIdentity,
     images: &Images,
 ) -> Arc<Consensus> {
     let raft = quipu_consensus::Config {
@@ -332,11 +402,11 @@ fn consensus(
 
     let addresses = Addresses::new(&config.cluster.bootstrap, images.clone());
     let address = config.listeners.peer_advertise.clone();
-    let own = PeerIdentity { address, ..own };
-    Consensus::new(raft, own, Arc::new(addresses), clock.clone(), tasks)
+    let peer_identity = PeerIdentity { address, ..peer_identity };
+    Consensus::new(raft, peer_identity, Arc::new(addresses), clock.clone(), tasks)
 }
 
-fn settings(config: &Config) -> Settings {
+fn bootstrap_settings(config: &Config) -> Settings {
     Settings {
         bootstrap: config.cluster.bootstrap.clone(),
         join: config.cluster.join.clone(),
@@ -363,7 +433,7 @@ fn serve_peers(consensus: &Arc<Consensus>, port: Port, tasks: &TaskGroup) {
 
 /// Checkpoints the metadata group at a fixed interval. No size limit is needed, because the group
 /// hosts no partitions and its log grows slowly.
-fn checkpoint_metadata(consensus: &Arc<Consensus>, interval: Duration, tasks: &TaskGroup) {
+fn spawn_metadata_checkpointer(consensus: &Arc<Consensus>, interval: Duration, tasks: &TaskGroup) {
     let consensus = Arc::clone(consensus);
     tasks.spawn("metadata", OnExit::StopNode, async move {
         let mut pause = interval.min(FIRST_CHECKPOINT_AFTER);

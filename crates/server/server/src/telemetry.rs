@@ -38,8 +38,14 @@ pub(crate) fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
         tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let subscriber = tracing_subscriber::registry().with(filter);
     if !is_json(config) {
+        // This fails only if the process already has a subscriber, which then stays.
         let _ = subscriber.with(lines.with_ansi(std::io::stderr().is_terminal())).try_init();
-    } else if subscriber.with(lines.json().flatten_event(true)).try_init().is_ok() {
+        return Ok(());
+    }
+
+    let installation = subscriber.with(lines.json().flatten_event(true)).try_init();
+    if installation.is_ok() {
+        // The default hook would print a panic as plain text between the lines of JSON.
         std::panic::set_hook(Box::new(|panic| {
             let backtrace = std::backtrace::Backtrace::capture();
             tracing::error!(target: LOG_ALWAYS, %backtrace, "{panic}");
@@ -116,12 +122,19 @@ pub(crate) mod process {
     use metrics::{Unit, describe_counter, describe_gauge, gauge};
 
     /// Clock ticks per second of `/proc`, fixed by Linux's interface.
-    const TICKS: f64 = 100.0;
+    const TICKS_PER_SECOND: f64 = 100.0;
     const CPU: &str = "process_cpu_seconds_total";
-    const CPU_ABOUT: &str = "CPU time of the process, user and system.";
+    const CPU_HELP: &str = "CPU time of the process, user and system.";
+
+    // Indexes of the fields of `/proc/self/stat` that follow the process's name (proc_pid_stat(5)).
+    const USER_TICKS: usize = 11;
+    const SYSTEM_TICKS: usize = 12;
+    const THREADS: usize = 17;
+    const START_TICKS: usize = 19;
+    const RESIDENT_PAGES: usize = 21;
 
     pub(super) fn describe() {
-        describe_counter!(CPU, Unit::Seconds, CPU_ABOUT);
+        describe_counter!(CPU, Unit::Seconds, CPU_HELP);
         describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Memory in use.");
         describe_gauge!("process_open_fds", Unit::Count, "Open file descriptors.");
         describe_gauge!("process_threads", Unit::Count, "Threads.");
@@ -135,19 +148,20 @@ pub(crate) mod process {
     /// Reads `/proc/self` into the gauges, and returns the CPU counter as text, because the
     /// recorder's counters are integers and CPU time has fractions of a second.
     pub(crate) fn refresh() -> String {
+        // On a system without `/proc`, these metrics are absent.
         let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return String::new() };
         // Fields are counted after the name, which may contain blanks.
         let fields: Vec<&str> =
             stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-        let number = |at: usize| fields.get(at).and_then(|text| text.parse::<f64>().ok());
+        let number = |index: usize| fields.get(index).and_then(|text| text.parse::<f64>().ok());
 
-        if let Some(threads) = number(17) {
+        if let Some(threads) = number(THREADS) {
             gauge!("process_threads").set(threads);
         }
-        if let (Some(ticks), Some(boot)) = (number(19), boot_seconds()) {
-            gauge!("process_start_time_seconds").set(boot + ticks / TICKS);
+        if let (Some(ticks), Some(boot)) = (number(START_TICKS), boot_seconds()) {
+            gauge!("process_start_time_seconds").set(boot + ticks / TICKS_PER_SECOND);
         }
-        if let Some(pages) = number(21) {
+        if let Some(pages) = number(RESIDENT_PAGES) {
             gauge!("process_resident_memory_bytes").set(pages * rustix::param::page_size() as f64);
         }
         if let Ok(fds) = fs::read_dir("/proc/self/fd") {
@@ -155,13 +169,13 @@ pub(crate) mod process {
             gauge!("process_open_fds").set(f64::from(count));
         }
 
-        let user = number(11).unwrap_or_default();
-        let system = number(12).unwrap_or_default();
-        cpu_text((user + system) / TICKS)
+        let user_ticks = number(USER_TICKS).unwrap_or_default();
+        let system_ticks = number(SYSTEM_TICKS).unwrap_or_default();
+        cpu_text((user_ticks + system_ticks) / TICKS_PER_SECOND)
     }
 
     fn cpu_text(seconds: f64) -> String {
-        format!("# HELP {CPU} {CPU_ABOUT}\n# TYPE {CPU} counter\n{CPU} {seconds}\n")
+        format!("# HELP {CPU} {CPU_HELP}\n# TYPE {CPU} counter\n{CPU} {seconds}\n")
     }
 
     /// When the machine started, in seconds since 1970.

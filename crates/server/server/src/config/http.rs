@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use super::layers::ConfigError;
@@ -42,12 +43,16 @@ pub struct OidcConfig {
 impl HttpConfig {
     pub(super) fn parse(reader: &Reader<'_>) -> Result<Self, ConfigError> {
         let config = Self {
-            url: reader.parse("http.url", |it| (!it.is_empty()).then(|| url(it)).transpose())?,
-            origins: reader.parse("http.origins", |list| items(list).map(origin).collect())?,
-            node_addresses: reader
-                .parse("http.node-addresses", |list| items(list).map(node_address).collect())?,
+            url: reader.parse("http.url", |text| {
+                if text.is_empty() { Ok(None) } else { parse_url(text).map(Some) }
+            })?,
+            origins: reader
+                .parse("http.origins", |list| items(list).map(parse_origin).collect())?,
+            node_addresses: reader.parse("http.node-addresses", |list| {
+                items(list).map(parse_node_address).collect()
+            })?,
             is_read_only: reader.boolean("console.read-only")?,
-            oidc: oidc(reader)?,
+            oidc: parse_oidc(reader)?,
         };
         if config.oidc.is_some() && config.url.is_none() {
             return contradiction(
@@ -59,33 +64,39 @@ impl HttpConfig {
 
     /// The host of `url`, with its port.
     pub(super) fn host(&self) -> Option<&str> {
-        self.url.as_ref()?.split('/').nth(2)
+        let (_scheme, rest) = self.url.as_ref()?.split_once("://")?;
+        rest.split('/').next()
     }
 }
 
-fn oidc(reader: &Reader<'_>) -> Result<Option<OidcConfig>, ConfigError> {
+fn parse_oidc(reader: &Reader<'_>) -> Result<Option<OidcConfig>, ConfigError> {
     let config = OidcConfig {
-        issuer: reader.parse("console.oidc-issuer", issuer)?,
+        issuer: reader.parse("console.oidc-issuer", parse_issuer)?,
         client_id: reader.text("console.oidc-client-id")?,
         client_secret: reader.secret("console.oidc-client-secret")?,
-        scopes: reader.parse("console.oidc-scopes", scopes)?,
+        scopes: reader.parse("console.oidc-scopes", parse_scopes)?,
         ca: reader.path("console.oidc-ca")?,
     };
-    match (config.issuer.is_empty(), config.client_id.is_empty()) {
-        (false, false) => Ok(Some(config)),
-        (true, true) if config.client_secret.is_none() && config.ca.is_none() => Ok(None),
-        _ => contradiction(
+
+    let has_issuer = !config.issuer.is_empty();
+    let has_client_id = !config.client_id.is_empty();
+    if has_issuer && has_client_id {
+        return Ok(Some(config));
+    }
+    if has_issuer || has_client_id || config.client_secret.is_some() || config.ca.is_some() {
+        return contradiction(
             "the login with a provider needs console.oidc-issuer and console.oidc-client-id: set \
              both, or remove all console.oidc-* settings",
-        ),
+        );
     }
+    Ok(None)
 }
 
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split([',', ' ']).filter(|item| !item.is_empty())
 }
 
-fn node_address(item: &str) -> Result<(String, String), String> {
+fn parse_node_address(item: &str) -> Result<(String, String), String> {
     let (advertised, reached) =
         item.split_once('=').ok_or_else(|| format!("{item:?} is not host:port=host:port"))?;
     check_reachable(advertised)?;
@@ -93,10 +104,10 @@ fn node_address(item: &str) -> Result<(String, String), String> {
     Ok((advertised.to_owned(), reached.to_owned()))
 }
 
-fn issuer(text: &str) -> Result<String, String> {
+fn parse_issuer(text: &str) -> Result<String, String> {
     let is_allowed = |it: u8| it.is_ascii_graphic() && !b"?#".contains(&it);
     let is_url =
-        text.starts_with("https://") && text.bytes().all(is_allowed) && split(text).is_some();
+        text.starts_with("https://") && text.bytes().all(is_allowed) && split_url(text).is_some();
     if is_url || text.is_empty() {
         Ok(text.to_owned())
     } else {
@@ -104,7 +115,7 @@ fn issuer(text: &str) -> Result<String, String> {
     }
 }
 
-fn scopes(list: &str) -> Result<String, String> {
+fn parse_scopes(list: &str) -> Result<String, String> {
     let scopes = Vec::from_iter(items(list));
     if !scopes.contains(&"openid") {
         return Err("add the scope openid, without which there is no ID token".to_owned());
@@ -112,8 +123,8 @@ fn scopes(list: &str) -> Result<String, String> {
     Ok(scopes.join(" "))
 }
 
-fn url(text: &str) -> Result<String, String> {
-    let (origin, path) = split(text)
+fn parse_url(text: &str) -> Result<String, String> {
+    let (origin, path) = split_url(text)
         .ok_or("not http(s)://HOST[:PORT][/PATH], for example https://quipu.example.org")?;
     // The path begins every link, and browsers would read a link that begins with `//` as a host.
     let is_plain = |segment: &str| is_unreserved(segment) && segment != "." && segment != "..";
@@ -125,23 +136,31 @@ fn url(text: &str) -> Result<String, String> {
     Ok(origin + path)
 }
 
-fn origin(text: &str) -> Result<String, String> {
-    match split(text) {
+fn parse_origin(text: &str) -> Result<String, String> {
+    match split_url(text) {
         Some((origin, "")) => Ok(origin),
         _ => Err(format!("{text:?} is not http(s)://HOST[:PORT], without a path or a wildcard")),
     }
 }
 
 /// The origin of a URL as browsers send it (RFC 6454 §6.2), and its path without final slashes.
-fn split(url: &str) -> Option<(String, &str)> {
+fn split_url(url: &str) -> Option<(String, &str)> {
     let (scheme, rest) = url.split_once("://")?;
-    let (scheme, default_port) =
-        [("http", 80), ("https", 443)].into_iter().find(|it| it.0.eq_ignore_ascii_case(scheme))?;
+    let scheme = scheme.to_ascii_lowercase();
+    let default_port = match scheme.as_str() {
+        "http" => 80,
+        "https" => 443,
+        _ => return None,
+    };
 
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-        Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port > 0)?),
-        None => (authority, default_port),
+    // The colons inside the brackets of an IPv6 address do not begin a port.
+    let (host, port) = if !authority.ends_with(']')
+        && let Some((host, port)) = authority.rsplit_once(':')
+    {
+        (host, port.parse::<NonZeroU16>().ok()?.get())
+    } else {
+        (authority, default_port)
     };
     let host = match host.strip_prefix('[') {
         Some(rest) => format!("[{}]", rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?),
@@ -163,10 +182,10 @@ mod tests {
 
     #[test]
     fn urls_and_origins_get_the_form_that_browsers_send() {
-        assert_eq!(url("HTTPS://Q.Example:443/Ops/q/").unwrap(), "https://q.example/Ops/q");
-        assert_eq!(origin("http://q.example:443/").unwrap(), "http://q.example:443");
-        assert_eq!(origin("http://[0:0::1]").unwrap(), "http://[::1]");
-        assert_eq!(origin("http://[::1]:3000").unwrap(), "http://[::1]:3000");
+        assert_eq!(parse_url("HTTPS://Q.Example:443/Ops/q/").unwrap(), "https://q.example/Ops/q");
+        assert_eq!(parse_origin("http://q.example:443/").unwrap(), "http://q.example:443");
+        assert_eq!(parse_origin("http://[0:0::1]").unwrap(), "http://[::1]");
+        assert_eq!(parse_origin("http://[::1]:3000").unwrap(), "http://[::1]:3000");
     }
 
     #[test]
@@ -174,8 +193,8 @@ mod tests {
         for rest in
             ["", "u@h", "h:0", "h:65536", "[h]", "é", "h?a", "h/a#b", "h//a", "h/../a", "h/a\"b"]
         {
-            assert!(url(&format!("https://{rest}")).is_err(), "{rest}");
+            assert!(parse_url(&format!("https://{rest}")).is_err(), "{rest}");
         }
-        assert!(url("javascript://h").is_err());
+        assert!(parse_url("javascript://h").is_err());
     }
 }

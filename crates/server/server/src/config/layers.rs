@@ -115,10 +115,10 @@ pub enum ConfigError {
 }
 
 fn hint(suggestion: Option<&str>) -> String {
-    suggestion.map_or_else(
-        || "; `quipu config reference` lists all".to_owned(),
-        |key| format!("; did you mean {key:?}?"),
-    )
+    match suggestion {
+        Some(key) => format!("; did you mean {key:?}?"),
+        None => "; `quipu config reference` lists all".to_owned(),
+    }
 }
 
 /// Values by key; later layers win.
@@ -167,18 +167,18 @@ impl Layers {
             }
         })?;
 
-        let at = |span: std::ops::Range<usize>| Origin::File {
+        let origin_of = |span: std::ops::Range<usize>| Origin::File {
             path: path.to_owned(),
             line: line_of(text, span.start),
         };
         for (section, value) in table.get_ref() {
-            let origin = at(section.span());
+            let origin = origin_of(section.span());
             let DeValue::Table(keys) = value.get_ref() else {
-                return Err(unknown(section.get_ref(), origin));
+                return Err(unknown_key(section.get_ref(), origin));
             };
             for (key, value) in keys {
-                let path = format!("{}.{}", section.get_ref(), key.get_ref());
-                self.set(&path, plain(value), at(key.span()))?;
+                let full_key = format!("{}.{}", section.get_ref(), key.get_ref());
+                self.set(&full_key, flag_text(value), origin_of(key.span()))?;
             }
         }
         Ok(self)
@@ -201,8 +201,8 @@ impl Layers {
                 check_underscores(&name)?;
                 continue;
             };
-            let path = format!("{section}.{key}").to_lowercase().replace('_', "-");
-            self.set(&path, value, Origin::Environment { name })?;
+            let full_key = format!("{section}.{key}").to_lowercase().replace('_', "-");
+            self.set(&full_key, value, Origin::Environment { name })?;
         }
         Ok(self)
     }
@@ -261,7 +261,7 @@ impl Layers {
     }
 
     fn set(&mut self, key: &str, text: String, origin: Origin) -> Result<(), ConfigError> {
-        let setting = find(key).ok_or_else(|| unknown(key, origin.clone()))?;
+        let setting = find(key).ok_or_else(|| unknown_key(key, origin.clone()))?;
         let is_reference = text.is_empty() || text.starts_with("file:") || text.starts_with("env:");
         if setting.kind == Kind::Secret && !is_reference {
             // The value is probably the secret itself, so it must not be stored or shown.
@@ -289,26 +289,31 @@ fn check_underscores(name: &str) -> Result<(), ConfigError> {
     if !name.starts_with("QUIPU_") || ["QUIPU_TLS_CA", "QUIPU_TLS_KEY"].contains(&name) {
         return Ok(());
     }
-    let meant = all().map(|it| variable_of(it.key)).find(|it| it.replace("__", "_") == name);
-    let Some(suggestion) = meant else { return Ok(()) };
+
+    let suggestion = all()
+        .map(|setting| variable_of(setting.key))
+        .find(|variable| variable.replace("__", "_") == name);
+    if suggestion.is_none() {
+        return Ok(());
+    }
     let origin = Origin::Environment { name: name.to_owned() };
-    Err(ConfigError::UnknownKey { origin, key: name.to_owned(), suggestion: Some(suggestion) })
+    Err(ConfigError::UnknownKey { origin, key: name.to_owned(), suggestion })
 }
 
-fn unknown(key: &str, origin: Origin) -> ConfigError {
+fn unknown_key(key: &str, origin: Origin) -> ConfigError {
     let suggestion = nearest(key).map(str::to_owned);
     ConfigError::UnknownKey { origin, key: key.to_owned(), suggestion }
 }
 
 /// Converts a TOML value to the text that a command-line flag would have for it.
-fn plain(value: &Spanned<DeValue<'_>>) -> String {
+fn flag_text(value: &Spanned<DeValue<'_>>) -> String {
     match value.get_ref() {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => number.as_str().to_owned(),
         DeValue::Float(number) => number.as_str().to_owned(),
         DeValue::Boolean(truth) => truth.to_string(),
         DeValue::Datetime(time) => time.to_string(),
-        DeValue::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
+        DeValue::Array(items) => items.iter().map(flag_text).collect::<Vec<_>>().join(","),
         DeValue::Table(_) => "{…}".to_owned(),
     }
 }

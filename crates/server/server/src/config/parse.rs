@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::time::Duration;
 
 use quipu_connections::{Hosts, Limits};
@@ -35,9 +35,8 @@ impl Config {
         };
         let cluster = ClusterConfig {
             bootstrap: reader.peers("cluster.bootstrap")?,
-            join: reader.parse("cluster.join", |list| {
-                items(list).map(|it| check_reachable(it).map(|()| it.to_owned())).collect()
-            })?,
+            join: reader
+                .parse("cluster.join", |list| items(list).map(parse_reachable).collect())?,
             rejoins: reader.boolean("cluster.rejoin")?,
             shards_per_node: u32::try_from(reader.number("cluster.shards-per-node")?)
                 .expect("the setting's bounds were checked"),
@@ -75,8 +74,7 @@ impl Config {
                 scrub_interval: reader.duration("storage.scrub-interval")?,
                 quarantine: reader.quarantine("storage.quarantine")?,
                 journal_entries_kept: reader.number("storage.journal-entries-kept")?,
-                group_retention: Some(reader.duration("storage.group-retention")?)
-                    .filter(|kept| !kept.is_zero()),
+                group_retention: reader.duration_unless_zero("storage.group-retention")?,
                 journal_bytes_kept: reader.bytes("storage.journal-bytes-kept")?,
                 journal_time_kept: reader.duration("storage.journal-time-kept")?,
             },
@@ -143,6 +141,11 @@ impl Config {
 }
 
 impl Reader<'_> {
+    fn duration_unless_zero(&self, key: &'static str) -> Result<Option<Duration>, ConfigError> {
+        let duration = self.duration(key)?;
+        Ok(if duration.is_zero() { None } else { Some(duration) })
+    }
+
     fn log_filter(&self, key: &'static str) -> Result<String, ConfigError> {
         self.parse(key, |text| crate::log_filter::parse(text).map(|_| text.to_owned()))
     }
@@ -152,10 +155,10 @@ impl Reader<'_> {
             if text.is_empty() {
                 return Ok(None);
             }
-            let at = text.strip_prefix("http://").ok_or_else(|| {
+            let address = text.strip_prefix("http://").ok_or_else(|| {
                 "not http://host:port; TLS is left to a collector on this machine".to_owned()
             })?;
-            check_host_port(at.trim_end_matches('/'))?;
+            check_host_port(address.trim_end_matches('/'))?;
 
             if !cfg!(feature = "otel") {
                 return Err(
@@ -178,17 +181,18 @@ impl Reader<'_> {
         })
     }
 
+    /// The address to advertise: the setting, or else `fallback`, or else the listener's address.
     fn advertise(
         &self,
         key: &'static str,
-        own: Option<&String>,
+        fallback: Option<&String>,
         listener: SocketAddr,
     ) -> Result<String, ConfigError> {
-        self.parse(key, |text| match (text, own) {
-            ("", Some(own)) => Ok(own.clone()),
-            ("", None) if listener.ip().is_unspecified() => Err(wildcard(listener)),
+        self.parse(key, |text| match (text, fallback) {
+            ("", Some(fallback)) => Ok(fallback.clone()),
+            ("", None) if listener.ip().is_unspecified() => Err(wildcard_message(listener)),
             ("", None) => Ok(listener.to_string()),
-            (text, _) => check_reachable(text).map(|()| text.to_owned()),
+            (text, _) => parse_reachable(text),
         })
     }
 
@@ -205,16 +209,19 @@ impl Reader<'_> {
         })?;
 
         let peer = self.address("listeners.peer")?;
-        let own = cluster.bootstrap.iter().find(|(id, _)| Some(*id) == node.id).map(|(_, at)| at);
-        let peer_advertise = self.advertise("listeners.peer-advertise", own, peer)?;
+        let bootstrap_address = cluster
+            .bootstrap
+            .iter()
+            .find(|(id, _)| Some(*id) == node.id)
+            .map(|(_, address)| address);
+        let peer_advertise = self.advertise("listeners.peer-advertise", bootstrap_address, peer)?;
+
         // The address identifies a node without an id, and the default is the same on every machine.
-        if node.id.is_none()
-            && cluster.bootstrap.len() + cluster.join.len() > 0
-            && cluster.bootstrap.iter().all(|(_, at)| *at != peer_advertise)
-            && ["listeners.peer", "listeners.peer-advertise"]
-                .iter()
-                .all(|it| self.layers.is_default(it))
-        {
+        let has_peers = !cluster.bootstrap.is_empty() || !cluster.join.is_empty();
+        let is_listed = cluster.bootstrap.iter().any(|(_, address)| *address == peer_advertise);
+        let has_default_address = self.layers.is_default("listeners.peer")
+            && self.layers.is_default("listeners.peer-advertise");
+        if node.id.is_none() && has_peers && !is_listed && has_default_address {
             let reason = format!(
                 "other nodes cannot identify this node by the default address {peer}: set \
                  listeners.peer and listeners.peer-advertise"
@@ -239,19 +246,21 @@ impl Reader<'_> {
 
     /// Checks that no two listeners need the same port.
     fn check_ports(&self, listeners: &ListenersConfig) -> Result<(), ConfigError> {
-        let kafka = listeners.kafka.iter().map(|it| (it.name, it.address));
-        let http = listeners.schema_registry.iter().chain(&listeners.http);
-        // `quipu dev` moves the ports that it opens by default if they are in use.
-        let is_set = |(name, _): &(&str, _)| !self.layers.is_default(&format!("listeners.{name}"));
         let mut ports = vec![
             ("client", listeners.client),
             ("peer", listeners.peer),
             ("metrics", listeners.metrics),
         ];
-        ports.extend(kafka.chain(http.map(|it| (it.name, it.address))).filter(is_set));
+        for (name, address) in listeners.optional_ports() {
+            // `quipu dev` moves the ports that it opens by default if they are in use.
+            if !self.layers.is_default(&format!("listeners.{name}")) {
+                ports.push((name, address));
+            }
+        }
 
-        for (at, (name, address)) in ports.iter().enumerate() {
-            if let Some((other, _)) = ports[..at].iter().find(|(_, it)| collide(*it, *address)) {
+        for (index, (name, address)) in ports.iter().enumerate() {
+            let collision = ports[..index].iter().find(|(_, earlier)| collide(*earlier, *address));
+            if let Some((other, _)) = collision {
                 let port = address.port();
                 let reason = format!(
                     "listeners.{other} and listeners.{name} both use port {port}: change one of them"
@@ -282,11 +291,12 @@ impl Reader<'_> {
 
             let address = self.address(key)?;
             let advertise = self.parse(advertise_key, |text| match text {
-                "" if address.ip().is_unspecified() => Err(wildcard(address)),
+                "" if address.ip().is_unspecified() => Err(wildcard_message(address)),
                 "" => Ok(None),
                 text => {
                     let advertised = text.parse().map_err(|error| format!("{error}"))?;
-                    check_reachable(text).map(|()| Some(advertised))
+                    check_reachable(text)?;
+                    Ok(Some(advertised))
                 }
             })?;
             let name = key.trim_start_matches("listeners.");
@@ -296,34 +306,7 @@ impl Reader<'_> {
     }
 
     pub(super) fn peers(&self, key: &'static str) -> Result<Vec<(NodeId, String)>, ConfigError> {
-        self.parse(key, |text| {
-            let mut peers = Vec::new();
-            for (position, item) in (1..).zip(items(text)) {
-                let (id, address) = match item.split_once('@') {
-                    Some((id, address)) => {
-                        let invalid = |_| format!("{id:?} in {item:?} is not a node id");
-                        let number = id.parse::<NonZeroU32>().map_err(invalid)?;
-                        (NodeId::new(number.get().into()), address)
-                    }
-                    None if text.contains('@') => {
-                        return Err(format!("{item:?} is not id@host:port like the other entries"));
-                    }
-                    None => (NodeId::new(position), item),
-                };
-
-                check_reachable(address)?;
-                if peers.iter().any(|(other, _)| *other == id) {
-                    return Err(format!("node {id} is listed twice"));
-                }
-                let is_same = |(_, at): &&(NodeId, String)| at.eq_ignore_ascii_case(address);
-                if let Some((other, _)) = peers.iter().find(is_same) {
-                    return Err(format!("nodes {other} and {id} have the same address {address}"));
-                }
-                peers.push((id, address.to_owned()));
-            }
-            peers.sort();
-            Ok(peers)
-        })
+        self.parse(key, parse_peers)
     }
 
     fn flush(&self, key: &'static str) -> Result<Option<Duration>, ConfigError> {
@@ -354,11 +337,42 @@ impl Reader<'_> {
     }
 }
 
+/// Parses a list of `id@host:port`, or a list of `host:port` whose positions are the ids.
+fn parse_peers(list: &str) -> Result<Vec<(NodeId, String)>, String> {
+    let mut peers: Vec<(NodeId, String)> = Vec::new();
+    for (position, item) in (1..).zip(items(list)) {
+        let (id, address) = match item.split_once('@') {
+            Some((id, address)) => {
+                let Ok(number) = id.parse::<NonZeroU32>() else {
+                    return Err(format!("{id:?} in {item:?} is not a node id"));
+                };
+                (NodeId::new(number.get().into()), address)
+            }
+            None if list.contains('@') => {
+                return Err(format!("{item:?} is not id@host:port like the other entries"));
+            }
+            None => (NodeId::new(position), item),
+        };
+
+        check_reachable(address)?;
+        if peers.iter().any(|(other, _)| *other == id) {
+            return Err(format!("node {id} is listed twice"));
+        }
+        let same_address = peers.iter().find(|(_, known)| known.eq_ignore_ascii_case(address));
+        if let Some((other, _)) = same_address {
+            return Err(format!("nodes {other} and {id} have the same address {address}"));
+        }
+        peers.push((id, address.to_owned()));
+    }
+    peers.sort();
+    Ok(peers)
+}
+
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-fn wildcard(listener: SocketAddr) -> String {
+fn wildcard_message(listener: SocketAddr) -> String {
     format!(
         "cannot advertise the wildcard address {listener}: set the host:port that others should \
          connect to"
@@ -374,21 +388,31 @@ fn collide(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() != 0 && one.port() == other.port() && (includes(one, other) || includes(other, one))
 }
 
+fn parse_reachable(text: &str) -> Result<String, String> {
+    check_reachable(text)?;
+    Ok(text.to_owned())
+}
+
 /// Checks an address that other machines connect to.
 pub(super) fn check_reachable(text: &str) -> Result<(), String> {
     check_host_port(text)?;
-    match text.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_unspecified() => Err(wildcard(address)),
-        Ok(_) | Err(_) => Ok(()),
+    if let Ok(address) = text.parse::<SocketAddr>()
+        && address.ip().is_unspecified()
+    {
+        return Err(wildcard_message(address));
     }
+    Ok(())
 }
 
 fn check_host_port(text: &str) -> Result<(), String> {
-    let fits = text
-        .rsplit_once(':')
-        .filter(|(host, _)| !host.contains(['@', ' ', '/']))
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0));
-    if fits { Ok(()) } else { Err(format!("{text:?} is not host:port")) }
+    if let Some((host, port)) = text.rsplit_once(':')
+        && !host.is_empty()
+        && !host.contains(['@', ' ', '/'])
+        && port.parse::<NonZeroU16>().is_ok()
+    {
+        return Ok(());
+    }
+    Err(format!("{text:?} is not host:port"))
 }
 
 #[cfg(test)]

@@ -41,8 +41,10 @@ impl Reader<'_> {
 
         self.parse(key, |text| {
             let value = parse(text)?;
-            let fits = (min..=max).contains(&value);
-            if fits { Ok(value) } else { Err(format!("out of bounds; expected a {kind}")) }
+            if !(min..=max).contains(&value) {
+                return Err(format!("out of bounds; expected a {kind}"));
+            }
+            Ok(value)
         })
     }
 
@@ -76,12 +78,17 @@ impl Reader<'_> {
     pub(super) fn one_of(&self, key: &'static str) -> Result<&'static str, ConfigError> {
         let kind = find(key).expect("the key is in the table of settings").kind;
         let Kind::OneOf(words) = kind else { unreachable!("{key} is not a word") };
-        let word = |text: &str| words.iter().copied().find(|word| *word == text);
-        self.parse(key, |text| word(text).ok_or_else(|| format!("expected one of {kind}")))
+        self.parse(key, |text| {
+            words
+                .iter()
+                .copied()
+                .find(|word| *word == text)
+                .ok_or_else(|| format!("expected one of {kind}"))
+        })
     }
 }
 
 pub(super) fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let ms = quipu_types::parse_duration_ms(text);
-    ms.ok_or_else(|| "not a duration, for example 150ms, 30s or 5m".to_owned())
+    quipu_types::parse_duration_ms(text)
+        .ok_or_else(|| "not a duration, for example 150ms, 30s or 5m".to_owned())
 }

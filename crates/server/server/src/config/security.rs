@@ -56,30 +56,32 @@ impl SecretSource {
     /// # Errors
     /// If it cannot be read.
     pub fn read(&self) -> anyhow::Result<Secret> {
-        let text = match self {
-            Self::File(path) => std::fs::read_to_string(path).map_err(|it| it.to_string()),
+        let result = match self {
+            Self::File(path) => std::fs::read_to_string(path).map_err(|error| error.to_string()),
             // The error for invalid Unicode would contain the value.
             Self::Variable(name) => std::env::var(name).map_err(|_| "not set".to_owned()),
         };
-        let text = Secret::new(text.map_err(|why| anyhow::anyhow!("{}: {why}", self.place()))?);
-        Ok(Secret::new(text.expose().trim()))
+        // The untrimmed text is a `Secret` too, so that its memory is zeroed.
+        let untrimmed =
+            Secret::new(result.map_err(|why| anyhow::anyhow!("{}: {why}", self.location()))?);
+        Ok(Secret::new(untrimmed.expose().trim()))
     }
 
     /// As [`Self::read`], but rejects a token that could be guessed.
     pub(crate) fn read_admin_token(&self) -> anyhow::Result<Secret> {
         let secret = self.read().map_err(|why| anyhow::anyhow!("auth.admin-token: {why}"))?;
         let token = secret.expose();
-        let place = self.place();
+        let location = self.location();
         anyhow::ensure!(
             token.len() >= ADMIN_TOKEN_BYTES_MIN
                 && token.bytes().all(|byte| byte.is_ascii_graphic()),
-            "auth.admin-token: {place} must hold at least {ADMIN_TOKEN_BYTES_MIN} printable ASCII \
-             characters: create it with `openssl rand -hex 32`"
+            "auth.admin-token: {location} must hold at least {ADMIN_TOKEN_BYTES_MIN} printable \
+             ASCII characters: create it with `openssl rand -hex 32`"
         );
         Ok(secret)
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         match self {
             Self::File(path) => path.display().to_string(),
             Self::Variable(name) => format!("${name}"),
@@ -97,21 +99,26 @@ impl SecurityConfig {
         let peer_ca = reader.path("tls.peer-ca")?.or(reader.path("tls.ca")?);
         let peer_files = reader.files("tls.peer-certificate", "tls.peer-key", peer_ca.clone())?;
 
-        let with_files = if files.is_some() { Enforcement::Require } else { Enforcement::Off };
-        let client = reader.enforcement("tls.client", with_files)?;
-        let has_own_files = peer_files.is_some() && files.is_none();
-        let peer_auto = if has_own_files { Enforcement::Require } else { client };
+        let client_auto = if files.is_some() { Enforcement::Require } else { Enforcement::Off };
+        let client = reader.enforcement("tls.client", client_auto)?;
+        let has_only_peer_files = peer_files.is_some() && files.is_none();
+        let peer_auto = if has_only_peer_files { Enforcement::Require } else { client };
         let peer = reader.enforcement("tls.peer", peer_auto)?;
-        let peer_files = peer_files.or_else(|| Some(Files { ca: peer_ca, ..files.clone()? }));
         let logins = reader.enforcement("auth.client", client)?;
 
+        // Without its own certificate, the peer port uses the certificate of the client port.
+        let peer_files = match peer_files {
+            Some(peer_files) => Some(peer_files),
+            None => files.clone().map(|files| Files { ca: peer_ca, ..files }),
+        };
+
         let config = Self {
-            client: port("tls.client", client, files)?,
-            peer: port("tls.peer", peer, peer_files)?,
+            client: port_config("tls.client", client, files)?,
+            peer: port_config("tls.peer", peer, peer_files)?,
             requires_certificate: reader.one_of("auth.client-certificate")? == "required",
             reload_interval: reader.duration("tls.reload-interval")?,
-            auth: auth(reader, logins)?,
-            audit: audit(reader, logins)?,
+            auth: parse_auth(reader, logins)?,
+            audit: parse_audit(reader, logins)?,
             admin_token: reader.secret("auth.admin-token")?,
         };
         config.check()?;
@@ -152,11 +159,16 @@ impl SecurityConfig {
     }
 }
 
-fn audit(reader: &Reader<'_>, logins: Enforcement) -> Result<Option<AuditConfig>, ConfigError> {
+fn parse_audit(
+    reader: &Reader<'_>,
+    logins: Enforcement,
+) -> Result<Option<AuditConfig>, ConfigError> {
     let is_enabled = match reader.one_of("audit.enabled")? {
         "auto" => logins != Enforcement::Off,
         word => word == "true",
     };
+
+    // The other settings are validated even if the audit log is off.
     let refuses = reader.one_of("audit.when-full")? == "refuse";
     let config = AuditConfig {
         dir: PathBuf::from(reader.text("node.data-dir")?).join("audit"),
@@ -165,10 +177,10 @@ fn audit(reader: &Reader<'_>, logins: Enforcement) -> Result<Option<AuditConfig>
         when_full: if refuses { WhenFull::Refuse } else { WhenFull::Continue },
         interval: reader.duration("audit.interval")?,
     };
-    Ok(is_enabled.then_some(config))
+    Ok(if is_enabled { Some(config) } else { None })
 }
 
-fn port(
+fn port_config(
     key: &str,
     enforcement: Enforcement,
     files: Option<Files>,
@@ -185,9 +197,11 @@ fn port(
     }
 }
 
-fn auth(reader: &Reader<'_>, enforcement: Enforcement) -> Result<AuthConfig, ConfigError> {
-    let cluster =
-        reader.parse("cluster.name", |name| check_cluster_name(name).map(|()| name.to_owned()))?;
+fn parse_auth(reader: &Reader<'_>, enforcement: Enforcement) -> Result<AuthConfig, ConfigError> {
+    let cluster = reader.parse("cluster.name", |name| {
+        check_cluster_name(name)?;
+        Ok(name.to_owned())
+    })?;
     let admins = reader.parse("auth.admins", |list| {
         let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
         names.map(|name| Principal::user(name).map_err(|error| error.to_string())).collect()
@@ -233,14 +247,17 @@ impl Reader<'_> {
     }
 
     pub(super) fn secret(&self, key: &'static str) -> Result<Option<SecretSource>, ConfigError> {
-        Ok(self.text(key)?.split_once(':').map(|reference| match reference {
-            ("file", path) => SecretSource::File(path.into()),
-            (_, name) => SecretSource::Variable(name.to_owned()),
-        }))
+        // `Layers` has checked that the text is empty or begins with `file:` or `env:`.
+        let text = self.text(key)?;
+        if let Some(path) = text.strip_prefix("file:") {
+            return Ok(Some(SecretSource::File(path.into())));
+        }
+        Ok(text.strip_prefix("env:").map(|name| SecretSource::Variable(name.to_owned())))
     }
 
     pub(super) fn path(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
-        Ok(Some(self.text(key)?).filter(|path| !path.is_empty()).map(PathBuf::from))
+        let path = self.text(key)?;
+        Ok(if path.is_empty() { None } else { Some(path.into()) })
     }
 
     fn files(

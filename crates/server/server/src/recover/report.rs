@@ -9,7 +9,7 @@ use quipu_types::{ClusterId, LogIndex, NodeId, ReplicaId, ShardId};
 use serde::Serialize;
 
 use super::disk::{self, Disk};
-use super::is_left;
+use super::is_survivor;
 
 /// The data that a recovery would keep, and the data that may be missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -120,39 +120,35 @@ pub(super) fn shards(
     image: &Image,
     holders: &BTreeMap<ShardId, (ReplicaId, NodeId)>,
 ) -> anyhow::Result<Vec<ShardReport>> {
-    let all = |shard: ShardId| -> anyhow::Result<Vec<Held>> {
-        disks.iter().filter_map(|disk| disk.held(shard).transpose()).collect()
-    };
-
     let newest = &disks[newest];
-    let missing = find_missing(disks, ShardId::METADATA, newest, |is_such| {
-        newest.has_metadata_majority(is_such)
+    let missing = find_missing(disks, ShardId::METADATA, newest, |predicate| {
+        newest.has_metadata_majority(predicate)
     })?;
     let mut reports = vec![ShardReport {
         shard: ShardId::METADATA,
         partitions: Vec::new(),
         has_groups: false,
         replicas: image.nodes.keys().copied().collect(),
-        held: all(ShardId::METADATA)?,
+        held: surviving_replicas(disks, ShardId::METADATA)?,
         newest_on: Some(newest.node),
         missing,
         lost: lost_tail(image, ShardId::METADATA, newest, missing)?,
     }];
 
     for (shard, record) in &image.shards {
-        let partitions = image.partitions_of(*shard);
-        let partitions = partitions.map(|(id, topic)| format!("{}/{}", topic.name, id.index));
+        let partitions =
+            image.partitions_of(*shard).map(|(id, topic)| format!("{}/{}", topic.name, id.index));
         let newest_on = holders.get(shard).map(|(_, node)| *node);
         let holder = disks.iter().find(|disk| Some(disk.node) == newest_on);
-        let (missing, lost) = match holder {
-            _ if image.is_idle(*shard) => (Missing::Nothing, None),
-            None => (Missing::Everything, None),
-            Some(holder) => {
-                let missing = find_missing(disks, *shard, holder, |is_such| {
-                    Ok(record.has_majority_on(is_such))
-                })?;
-                (missing, lost_tail(image, *shard, holder, missing)?)
-            }
+        let (missing, lost) = if image.is_idle(*shard) {
+            (Missing::Nothing, None)
+        } else if let Some(holder) = holder {
+            let missing = find_missing(disks, *shard, holder, |predicate| {
+                Ok(record.has_majority_on(predicate))
+            })?;
+            (missing, lost_tail(image, *shard, holder, missing)?)
+        } else {
+            (Missing::Everything, None)
         };
 
         reports.push(ShardReport {
@@ -160,13 +156,23 @@ pub(super) fn shards(
             partitions: partitions.collect(),
             has_groups: image.slices.contains(shard),
             replicas: record.nodes(),
-            held: all(*shard)?,
+            held: surviving_replicas(disks, *shard)?,
             newest_on,
             missing,
             lost,
         });
     }
     Ok(reports)
+}
+
+fn surviving_replicas(disks: &[Disk], shard: ShardId) -> anyhow::Result<Vec<Held>> {
+    let mut replicas = Vec::new();
+    for disk in disks {
+        if let Some(held) = disk.held(shard)? {
+            replicas.push(held);
+        }
+    }
+    Ok(replicas)
 }
 
 /// Determines which data the newest replica of a shard may be missing.
@@ -176,16 +182,16 @@ fn find_missing(
     newest: &Disk,
     has_majority_on: impl Fn(&dyn Fn(NodeId) -> bool) -> anyhow::Result<bool>,
 ) -> anyhow::Result<Missing> {
-    let reached = newest.log(shard).last().map(|last| last.index);
+    let newest_index = newest.log(shard).last().map(|last| last.index);
     // A replica is covered if it lost nothing, or lost only entries that the newest replica has.
     let is_covered = |disk: &Disk| {
-        disk.lost(shard).is_none_or(|lost| lost.last.is_some() && lost.last <= reached)
+        disk.lost(shard).is_none_or(|lost| lost.last.is_some() && lost.last <= newest_index)
     };
-    let is_whole = |node| disks.iter().any(|disk| disk.node == node && is_covered(disk));
+    let has_covered_replica = |node| disks.iter().any(|disk| disk.node == node && is_covered(disk));
 
-    Ok(if has_majority_on(&is_whole)? {
+    Ok(if has_majority_on(&has_covered_replica)? {
         Missing::Nothing
-    } else if has_majority_on(&|node| is_left(disks, node))? {
+    } else if has_majority_on(&|node| is_survivor(disks, node))? {
         Missing::Damaged
     } else {
         Missing::Newest
@@ -198,9 +204,10 @@ fn lost_tail(
     holder: &Disk,
     missing: Missing,
 ) -> anyhow::Result<Option<LostTail>> {
-    let Some(lost) = holder.lost(shard).filter(|_| missing != Missing::Nothing) else {
+    if missing == Missing::Nothing {
         return Ok(None);
-    };
+    }
+    let Some(lost) = holder.lost(shard) else { return Ok(None) };
 
     let mut readable = BTreeMap::new();
     let mut partitions = Vec::new();

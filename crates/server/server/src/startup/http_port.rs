@@ -23,7 +23,15 @@ pub struct HttpPort {
     pub clock: Clock,
 }
 
-impl HttpPort {
+/// The HTTP ports that are configured.
+#[derive(Default)]
+pub(crate) struct HttpPorts {
+    pub(crate) schema_registry: Option<HttpPort>,
+    /// The port of the HTTP API and the console.
+    pub(crate) http: Option<HttpPort>,
+}
+
+impl HttpPorts {
     /// Binds `listeners.schema-registry` and `listeners.http` if they are configured, and takes their
     /// connections out of `shares`.
     pub(super) fn bind(
@@ -31,18 +39,31 @@ impl HttpPort {
         shares: &mut Shares,
         encryption: &Encryption,
         clock: &Clock,
-    ) -> anyhow::Result<[Option<Self>; 2]> {
-        let mut bind = |listener| {
-            let Some(HttpListener { name, address, may_change_port }) = listener else {
-                return anyhow::Ok(None);
-            };
-            let socket = super::listen_or_move(address, may_change_port)
-                .with_context(|| format!("cannot listen on listeners.{name} {address}"))?;
-            let address = socket.local_addr()?;
-            let port = Port::new(socket, name, shares.take_http(), clock);
-            Ok(Some(Self { port, address, encryption: encryption.clone(), clock: clock.clone() }))
-        };
-        Ok([bind(config.listeners.schema_registry)?, bind(config.listeners.http)?])
+    ) -> anyhow::Result<Self> {
+        let mut ports = Self::default();
+        if let Some(listener) = config.listeners.schema_registry {
+            ports.schema_registry = Some(HttpPort::bind(listener, shares, encryption, clock)?);
+        }
+        if let Some(listener) = config.listeners.http {
+            ports.http = Some(HttpPort::bind(listener, shares, encryption, clock)?);
+        }
+        Ok(ports)
+    }
+}
+
+impl HttpPort {
+    fn bind(
+        listener: HttpListener,
+        shares: &mut Shares,
+        encryption: &Encryption,
+        clock: &Clock,
+    ) -> anyhow::Result<Self> {
+        let HttpListener { name, address, may_change_port } = listener;
+        let socket = super::listen_or_move(address, may_change_port)
+            .with_context(|| format!("cannot listen on listeners.{name} {address}"))?;
+        let address = socket.local_addr()?;
+        let port = Port::new(socket, name, shares.take_http(), clock);
+        Ok(Self { port, address, encryption: encryption.clone(), clock: clock.clone() })
     }
 
     /// The URL of the address that was bound: `http://127.0.0.1:8081`, or `https://…` with TLS.

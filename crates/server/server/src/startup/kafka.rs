@@ -9,12 +9,18 @@ use quipu_runtime::Clock;
 
 use crate::config::{Config, KafkaListener};
 
-/// Binds every configured Kafka port, and returns each with its settings.
+/// A Kafka port that is bound but not served yet.
+pub(super) struct KafkaPort {
+    pub(super) port: Port,
+    pub(super) config: kafka::Config,
+}
+
+/// Binds every configured Kafka port.
 pub(super) fn bind(
     config: &Config,
     limits: Limits,
     clock: &Clock,
-) -> anyhow::Result<Vec<(Port, kafka::Config)>> {
+) -> anyhow::Result<Vec<KafkaPort>> {
     let mut ports = Vec::new();
     for listener in &config.listeners.kafka {
         let KafkaListener { name, address, advertise, may_change_port } = listener;
@@ -29,12 +35,15 @@ pub(super) fn bind(
             group_initial_delay: config.kafka.group_initial_delay,
             data_dir: config.node.data_dir.display().to_string(),
         };
-        ports.push((Port::new(socket, name, limits, clock), settings));
+        ports.push(KafkaPort { port: Port::new(socket, name, limits, clock), config: settings });
     }
     Ok(ports)
 }
 
 /// The addresses that the node publishes in the metadata.
-pub(super) fn addresses(ports: &[(Port, kafka::Config)]) -> KafkaAddresses {
-    ports.iter().map(|(_, it)| (it.listener.to_owned(), it.advertised.to_string())).collect()
+pub(super) fn addresses(ports: &[KafkaPort]) -> KafkaAddresses {
+    ports
+        .iter()
+        .map(|port| (port.config.listener.to_owned(), port.config.advertised.to_string()))
+        .collect()
 }

@@ -23,16 +23,17 @@ use crate::{descriptors, disk_gauge, inspect, reserve};
 /// Bytes of purged journal files kept for reuse. Checkpoints free many files at a time, which are
 /// soon needed again.
 const RECYCLED_BYTES: u64 = 1 << 30;
+const RECYCLED_FILES_MIN: u64 = 2;
 
 /// The state of the data found at startup.
-pub(crate) enum Found {
+pub(crate) enum OpenOutcome {
     /// All votes and acknowledged entries are intact.
-    Whole(Box<Local>),
+    Intact(Box<Local>),
     /// Some votes or acknowledged entries may be lost, for the given reason. Nothing is open, and
     /// nothing was changed.
-    Lost(String),
-    /// Like `Lost`, but the cause is that the tables are damaged or missing. `quipu recover` cannot
-    /// help in this case.
+    JournalLost(String),
+    /// Like `JournalLost`, but the cause is that the tables are damaged or missing. `quipu recover`
+    /// cannot help in this case.
     TablesLost(String),
 }
 
@@ -52,15 +53,15 @@ pub(crate) struct Local {
 pub(super) async fn identify(config: &Config) -> anyhow::Result<Identity> {
     let dir = config.node.data_dir.clone();
     let node = config.node.id;
-    let opened = move || {
+    let job = tokio::task::spawn_blocking(move || {
         // Startup needs a little disk space. If the directory does not exist yet, there is no
         // reserve to release.
         if let Ok(space) = disk_gauge::measure(&dir) {
-            reserve::begin(&dir, space);
+            reserve::release_at_start(&dir, space);
         }
         Identity::open(quipu_disk::real(), &dir, node, None)
-    };
-    Ok(tokio::task::spawn_blocking(opened).await??)
+    });
+    Ok(job.await??)
 }
 
 /// Opens the data in the directory.
@@ -68,42 +69,45 @@ pub(super) async fn open(
     config: &Config,
     identity: &Identity,
     tasks: &TaskGroup,
-) -> anyhow::Result<Found> {
+) -> anyhow::Result<OpenOutcome> {
     let config = config.clone();
     let identity = identity.clone();
     let fatal = tasks.fatal().clone();
-    let opened = move || {
-        let found = match open_blocking(&config, identity, fatal)? {
-            Found::Whole(local) => local.cross_check()?,
-            lost @ (Found::Lost(_) | Found::TablesLost(_)) => lost,
+    let job = tokio::task::spawn_blocking(move || {
+        let local = match open_blocking(&config, identity, fatal)? {
+            OpenOutcome::Intact(local) => local,
+            loss @ (OpenOutcome::JournalLost(_) | OpenOutcome::TablesLost(_)) => return Ok(loss),
         };
-        if let Found::Whole(local) = &found {
+
+        let outcome = local.cross_check()?;
+        if let OpenOutcome::Intact(local) = &outcome {
             local.identity.claim_subdirectories()?;
         }
-        anyhow::Ok(found)
-    };
-    tokio::task::spawn_blocking(opened).await?
+        anyhow::Ok(outcome)
+    });
+    job.await?
 }
 
-/// The blocking part of `open`.
+/// Opens the journal and the tables, without checking them against each other. Blocks.
 pub(crate) fn open_blocking(
     config: &Config,
     identity: Identity,
     fatal: Fatal,
-) -> anyhow::Result<Found> {
+) -> anyhow::Result<OpenOutcome> {
     if identity.rebuild() == Some(Rebuild::Asking) {
         let why = "the journal was damaged at an earlier start, and new replicas were requested from \
              the cluster";
-        return Ok(Found::Lost(why.to_owned()));
+        return Ok(OpenOutcome::JournalLost(why.to_owned()));
     }
 
-    let moved_to = identity.move_aside()?;
-    let (journal, report) = match open_journal(config, fatal)? {
+    let quarantine_folder = identity.move_aside()?;
+    let settings = journal_config(config)?;
+    let (journal, report) = match open_journal(journal_dir(config), settings, fatal) {
         Ok(opened) => opened,
-        Err(error) if error.is_loss() => return Ok(Found::Lost(error.to_string())),
+        Err(error) if error.is_loss() => return Ok(OpenOutcome::JournalLost(error.to_string())),
         Err(error) => return Err(error.into()),
     };
-    if let Some(folder) = moved_to {
+    if let Some(folder) = quarantine_folder {
         persist(&journal)?;
         identity.end_rebuild()?;
         let replica = identity.replica();
@@ -123,11 +127,14 @@ pub(crate) fn open_blocking(
         Ok(kv) => kv,
         // The tables hold state that is not in the journal, and no other node can restore it for
         // this replica.
-        Err(error @ KvError::Corruption { .. }) => return Ok(Found::TablesLost(error.to_string())),
+        Err(error @ KvError::Corruption { .. }) => {
+            return Ok(OpenOutcome::TablesLost(error.to_string()));
+        }
         Err(error) => return Err(error.into()),
     };
-    let metadata = MetadataStateMachine::open(kv.clone())?;
-    Ok(Found::Whole(Box::new(Local::new(config, identity, journal, (kv, metadata)))))
+    let (machine, images) = MetadataStateMachine::open(kv.clone())?;
+    let local = Local::new(config, identity, journal, kv, machine, images);
+    Ok(OpenOutcome::Intact(Box::new(local)))
 }
 
 /// Opens the surviving part of a damaged journal, and the tables, for inspection. Blocks.
@@ -136,23 +143,24 @@ pub(crate) fn open_damaged(
     identity: Identity,
 ) -> anyhow::Result<(Local, SalvagedJournal)> {
     let kv = open_tables(config)?;
-    let metadata = MetadataStateMachine::open(kv.clone())?;
+    let (machine, images) = MetadataStateMachine::open(kv.clone())?;
     let mut checkpoints = quipu_shard::checkpoints(&kv)?;
-    let applied = metadata.0.applied_state().applied;
-    checkpoints.extend(applied.map(|applied| (ShardId::METADATA, applied)));
+    if let Some(applied) = machine.applied_state().applied {
+        checkpoints.insert(ShardId::METADATA, applied);
+    }
 
-    let opened = Journal::open_damaged(quipu_disk::real(), journal_dir(config), &checkpoints);
-    let (journal, remains) = opened?;
-    Ok((Local::new(config, identity, journal, (kv, metadata)), remains))
+    let (journal, salvaged) =
+        Journal::open_damaged(quipu_disk::real(), journal_dir(config), &checkpoints)?;
+    Ok((Local::new(config, identity, journal, kv, machine, images), salvaged))
 }
 
 fn open_journal(
-    config: &Config,
+    dir: PathBuf,
+    settings: quipu_journal::Config,
     fatal: Fatal,
-) -> anyhow::Result<Result<(Journal, RecoveryReport), OpenError>> {
+) -> Result<(Journal, RecoveryReport), OpenError> {
     let on_fatal = Arc::new(move |reason: String| fatal.stop_node(reason));
-    let settings = journal_config(config)?;
-    Ok(Journal::open(quipu_disk::real(), journal_dir(config), settings, on_fatal))
+    Journal::open(quipu_disk::real(), dir, settings, on_fatal)
 }
 
 pub(crate) fn journal_dir(config: &Config) -> PathBuf {
@@ -160,14 +168,17 @@ pub(crate) fn journal_dir(config: &Config) -> PathBuf {
 }
 
 fn open_tables(config: &Config) -> Result<Store, KvError> {
-    Store::open(&config.node.data_dir.join("meta")).and_then(|kv| kv.verify().map(|()| kv))
+    let kv = Store::open(&config.node.data_dir.join("meta"))?;
+    kv.verify()?;
+    Ok(kv)
 }
 
 /// Waits until a new journal is on the disk.
 fn persist(journal: &Journal) -> anyhow::Result<()> {
     let (sender, flushed) = mpsc::channel();
-    let barrier = journal.group(ShardId::METADATA);
-    barrier.barrier(Box::new(move |result| drop(sender.send(result))));
+    let group = journal.group(ShardId::METADATA);
+    // Sending cannot fail, because the receiver waits below.
+    group.barrier(Box::new(move |result| drop(sender.send(result))));
     match flushed.recv() {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(error.into()),
@@ -180,7 +191,9 @@ impl Local {
         config: &Config,
         identity: Identity,
         journal: Journal,
-        (kv, (machine, images)): (Store, (MetadataStateMachine, Images)),
+        kv: Store,
+        machine: MetadataStateMachine,
+        images: Images,
     ) -> Self {
         let dir = config.node.data_dir.as_path();
         Self {
@@ -204,37 +217,52 @@ impl Local {
     /// Checks that the journal, the tables and the directory of the partitions are consistent with
     /// each other. Each of the three can be intact even though another was removed or is not
     /// mounted. Blocks.
-    fn cross_check(self: Box<Self>) -> anyhow::Result<Found> {
+    fn cross_check(self: Box<Self>) -> anyhow::Result<OpenOutcome> {
         let mut checkpoints = quipu_shard::checkpoints(&self.kv)?;
         let applied = self.machine.as_ref().and_then(|machine| machine.applied_state().applied);
-        checkpoints.extend(applied.map(|applied| (ShardId::METADATA, applied)));
+        if let Some(applied) = applied {
+            checkpoints.insert(ShardId::METADATA, applied);
+        }
 
-        let owners = BTreeMap::from_iter(self.residence().residents()?);
+        let owners = BTreeMap::from_iter(self.local_replicas().residents()?);
         let image = self.images.image();
         let node = self.identity.node();
-        // A replica that was removed or half deleted is never opened, so its state does not matter.
-        let is_in_use = |shard: &&ShardId| match owners.get(*shard) {
-            Some(owner) => {
-                image.shards.get(*shard).and_then(|it| it.replica_on(node)) == Some(*owner)
+        let journal_shards = self.journal.groups();
+        for shard in journal_shards.iter().chain(checkpoints.keys()) {
+            // A replica that was removed or half deleted is never opened, so its state does not
+            // matter. But if the tables have no metadata, they may have lost the owner as well.
+            let is_in_use = match owners.get(shard) {
+                Some(owner) => {
+                    let assigned =
+                        image.shards.get(shard).and_then(|record| record.replica_on(node));
+                    assigned == Some(*owner)
+                }
+                None => *shard == ShardId::METADATA || applied.is_none(),
+            };
+            if !is_in_use {
+                continue;
             }
-            None => **shard == ShardId::METADATA || applied.is_none(),
-        };
 
-        let journaled = self.journal.groups();
-        for shard in journaled.iter().chain(checkpoints.keys()).filter(is_in_use) {
             let state = self.journal.group(*shard).state();
             if let Err(why) = quipu_consensus::fits(&state, checkpoints.get(shard).copied()) {
                 return Ok(if state.vote.is_none() {
-                    Found::Lost(format!("the journal is damaged: shard {shard}: {why}"))
+                    OpenOutcome::JournalLost(format!(
+                        "the journal is damaged: shard {shard}: {why}"
+                    ))
                 } else {
                     let what = "the tables in meta/ are missing, outdated or damaged";
-                    Found::TablesLost(format!("{what}: shard {shard}: {why}"))
+                    OpenOutcome::TablesLost(format!("{what}: shard {shard}: {why}"))
                 });
             }
         }
 
-        // This check must run before any shard opens, because a shard would create directories
-        // under the partitions' root.
+        self.check_partitions_exist()?;
+        Ok(OpenOutcome::Intact(self))
+    }
+
+    /// Fails if the directory of the partitions is empty although the tables list records in it.
+    /// It must run before any shard opens, because a shard would create directories there.
+    fn check_partitions_exist(&self) -> anyhow::Result<()> {
         let disk = &*self.partitions.disk;
         let root = &self.partitions.root_dir;
         if inspect::holds_nothing(disk, root)
@@ -248,20 +276,20 @@ impl Local {
                 root.display()
             );
         }
-        Ok(Found::Whole(self))
+        Ok(())
     }
 
     /// Replaces the damaged journal with one built from its surviving entries. The damaged files
-    /// move to `aside`. Blocks.
+    /// move to `quarantine_dir`. Blocks.
     pub(crate) fn replace_journal(
         &mut self,
         config: &Config,
-        remains: &SalvagedJournal,
-        aside: &Path,
+        salvaged: &SalvagedJournal,
+        quarantine_dir: &Path,
     ) -> anyhow::Result<()> {
-        remains.replace(&self.journal, aside)?;
+        salvaged.replace(&self.journal, quarantine_dir)?;
         let (fatal, _reason) = Fatal::new();
-        let (journal, _) = open_journal(config, fatal)??;
+        let (journal, _report) = open_journal(journal_dir(config), journal_config(config)?, fatal)?;
         self.journal = Arc::new(journal);
         Ok(())
     }
@@ -272,7 +300,7 @@ impl Local {
     }
 
     /// The replicas on this node.
-    pub(crate) fn residence(&self) -> LocalReplicas {
+    pub(crate) fn local_replicas(&self) -> LocalReplicas {
         LocalReplicas::new(
             self.kv.clone(),
             Arc::clone(&self.journal),
@@ -302,9 +330,10 @@ impl Local {
 }
 
 fn journal_config(config: &Config) -> anyhow::Result<quipu_journal::Config> {
+    let recycled_files = (RECYCLED_BYTES / config.journal.file_bytes).max(RECYCLED_FILES_MIN);
     Ok(quipu_journal::Config {
         file_bytes: config.journal.file_bytes,
-        recycled_files_max: usize::try_from((RECYCLED_BYTES / config.journal.file_bytes).max(2))?,
+        recycled_files_max: usize::try_from(recycled_files)?,
         tail_bytes_max: usize::try_from(config.journal.tail_bytes)?,
         flush: config.journal.flush_interval.map_or(FlushPolicy::Always, FlushPolicy::Interval),
         age_max: config.storage.journal_time_kept,
