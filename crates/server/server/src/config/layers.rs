@@ -309,7 +309,11 @@ fn unknown_key(key: &str, origin: Origin) -> ConfigError {
 fn flag_text(value: &Spanned<DeValue<'_>>) -> String {
     match value.get_ref() {
         DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => number.as_str().to_owned(),
+        DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
+            Ok(value) => value.to_string(),
+            // The text as written, for the error of the setting.
+            Err(_) => number.to_string(),
+        },
         DeValue::Float(number) => number.as_str().to_owned(),
         DeValue::Boolean(truth) => truth.to_string(),
         DeValue::Datetime(time) => time.to_string(),
@@ -349,6 +353,14 @@ mod tests {
         );
         assert_eq!(show("raft.election-max"), "4s from command line");
         assert_eq!(show("journal.file-bytes"), "64MiB from default");
+    }
+
+    #[test]
+    fn an_integer_keeps_its_value_in_every_base() {
+        for literal in ["16", "1_6", "0x10", "0o20", "0b10000"] {
+            let layers = file(&format!("[node]\nworker-threads = {literal}\n")).unwrap();
+            assert_eq!(layers.get("node.worker-threads").unwrap().text, "16", "{literal}");
+        }
     }
 
     #[test]
