@@ -156,15 +156,16 @@ impl Metadata {
     /// Returns its id.
     ///
     /// # Errors
-    /// `UnknownTopic` if there is no such topic. A retried deletion whose first attempt took effect
-    /// counts as a success.
+    /// `UnknownTopic` if there is no such topic, and `StaleTopicId` if its id is not `expected_id`.
+    /// A retried deletion whose first attempt took effect counts as a success.
     pub async fn delete_topic(
         &self,
         name: TopicName,
+        expected_id: Option<TopicId>,
         deadline: Deadline,
     ) -> Result<TopicId, MetadataError> {
         // A topic missing from the local image may still exist on the leader.
-        let known_id = self.image().topic(&name).map(|topic| topic.id);
+        let known_id = expected_id.or_else(|| self.image().topic(&name).map(|topic| topic.id));
         let command = Command::DeleteTopic { name, id: known_id };
         let is_deleted = |error: &MetadataError| {
             matches!(

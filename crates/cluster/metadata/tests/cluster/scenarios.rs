@@ -71,12 +71,31 @@ async fn three_nodes_form_one_cluster_and_any_of_them_takes_changes() {
         nodes[1].metadata.alter_topic(name("topic-0"), set, vec![], deadline).await.unwrap();
     assert_eq!(altered.config.min_acks, quipu_types::Acks::Quorum);
     let deadline = nodes[2].deadline(10);
-    nodes[2].metadata.delete_topic(name("topic-1"), deadline).await.unwrap();
+    nodes[2].metadata.delete_topic(name("topic-1"), None, deadline).await.unwrap();
     eventually("the same image everywhere", || {
         let images: Vec<_> = nodes.iter().map(|node| node.metadata.image()).collect();
         (images[0] == images[1] && images[1] == images[2]).then_some(())
     })
     .await;
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_by_id_spares_a_later_topic_with_the_same_name() {
+    let site = Site::new(3, 3).await;
+    let nodes = site.start_all(&[1, 2, 3]).await;
+    let node = &nodes[0];
+    has_shards(node, 6).await;
+    let first = create(node, "fees").await.unwrap();
+    node.metadata.delete_topic(name("fees"), Some(first.id), node.deadline(10)).await.unwrap();
+    let second = create(node, "fees").await.unwrap();
+
+    let result = node.metadata.delete_topic(name("fees"), Some(first.id), node.deadline(10)).await;
+    let error = result.unwrap_err();
+    assert!(matches!(error, MetadataError::Refused(Refusal::StaleTopicId { .. })), "{error}");
+    assert_eq!(node.metadata.image().topic(&name("fees")).unwrap().id, second.id);
     for node in nodes {
         node.stop().await;
     }

@@ -65,17 +65,19 @@ impl Caller {
         self.rights().is_ok_and(|rights| rights.allows(Action::Publish, topic))
     }
 
-    /// Deletes a topic. Needs `delete`. Dropping the future does not cancel the deletion.
+    /// Deletes a topic, unless its id differs from `expected_id`. Needs `delete`. Dropping the
+    /// future does not cancel the deletion.
     ///
     /// # Errors
     /// [`AdminError`].
     pub async fn delete_topic(
         &self,
         name: &str,
+        expected_id: Option<TopicId>,
         deadline: Deadline,
     ) -> Result<TopicId, Guarded<AdminError>> {
         let act = Act::new("DeleteTopic", Action::Delete, name);
-        self.perform(act, self.broker().delete_topic(name, deadline)).await
+        self.perform(act, self.broker().delete_topic(name, expected_id, deadline)).await
     }
 
     /// Advances the log start of a partition and returns it. Needs `delete`.

@@ -16,9 +16,10 @@ impl Broker {
     pub(crate) async fn delete_topic(
         &self,
         name: &str,
+        expected_id: Option<TopicId>,
         deadline: Deadline,
     ) -> Result<TopicId, AdminError> {
         let name = TopicName::new(name)?;
-        Ok(self.node.metadata.delete_topic(name, deadline).await?)
+        Ok(self.node.metadata.delete_topic(name, expected_id, deadline).await?)
     }
 }

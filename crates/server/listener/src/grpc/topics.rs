@@ -37,7 +37,7 @@ async fn create(call: Call, request: v1::CreateTopicRequest) -> Handled<v1::Crea
 
 /// Deletes a topic.
 async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Handled<v1::DeleteTopicResponse> {
-    let id = call.caller.delete_topic(&request.name, call.deadline).await?;
+    let id = call.caller.delete_topic(&request.name, None, call.deadline).await?;
     let topic_id = Bytes::copy_from_slice(&id.to_bytes());
     Ok(v1::DeleteTopicResponse { topic_id, error: None })
 }

@@ -200,10 +200,10 @@ async fn delete_one(
     deadline: Deadline,
 ) -> Result<(String, TopicId), Failure> {
     check_deadline(call, deadline)?;
-    let has_id = !id.get().is_nil();
-    let name = match name {
-        Some(name) if !has_id => name,
-        None if has_id => name_of(call, id, deadline).await?,
+    let expected_id = if id.get().is_nil() { None } else { Some(id) };
+    let name = match (name, expected_id) {
+        (Some(name), None) => name,
+        (None, Some(id)) => name_of(call, id, deadline).await?,
         _ => {
             return Err(call.reject(ErrorCode::Malformed, "set either the topic's name or its id"));
         }
@@ -211,7 +211,7 @@ async fn delete_one(
 
     let deleted_id = call
         .caller
-        .delete_topic(&name, deadline)
+        .delete_topic(&name, expected_id, deadline)
         .await
         .map_err(|error| call.record_failure(&error))?;
     Ok((name, deleted_id))
