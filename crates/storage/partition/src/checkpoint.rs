@@ -127,8 +127,14 @@ impl PartitionCheckpoint {
 
     /// Like [`Self::follow`], for [`crate::Partition::apply_append_if`].
     pub fn follow_if(&mut self, check: SlotCheck, batch: &ValidatedBatch) {
-        if self.slots.satisfies(check, self.progress.high_watermark()) {
-            self.follow(batch);
+        let end_before = self.progress.high_watermark();
+        if !self.slots.satisfies(check, end_before) {
+            return;
+        }
+
+        self.follow(batch);
+        // A duplicate or refused batch is not appended, and leaves the slot unchanged.
+        if self.progress.high_watermark() > end_before {
             self.slots.record(check.slot, self.progress.high_watermark());
         }
     }

@@ -127,6 +127,19 @@ fn a_read_outside_of_the_log_names_both_bounds() {
 }
 
 #[test]
+fn a_checkpoint_follows_a_duplicate_or_refused_conditional_append_as_apply_does() {
+    let mut partition = new_partition(&faulty(5));
+    let mut follower = PartitionCheckpoint::default();
+    for (stream, sequence) in [("new", 0), ("duplicate", 0), ("out of order", 5)] {
+        let check = SlotCheck { slot: crate::Slot::of(stream), checked_at: Offset::ZERO };
+        let batch = from_producer(batch(&[7], 20), 42, 0, sequence);
+        let verdict = partition.apply_append_if(epoch(1), check, &batch).unwrap();
+        follower.follow_if(check, &batch);
+        assert_eq!(follower.slots, partition.slots, "{stream}: {verdict:?}");
+    }
+}
+
+#[test]
 fn a_duplicate_writes_nothing_and_returns_the_original_result() {
     let disk = faulty(5);
     let mut partition = new_partition(&disk);
