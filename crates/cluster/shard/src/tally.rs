@@ -10,6 +10,7 @@ use quipu_types::{EntryId, Offset, PartitionId, ShardId};
 
 use crate::bundle::{Bundle, Command, InvalidBundle, PartitionControl};
 use crate::local_replicas::LocalReplicasError;
+use crate::ownership::{Claim, Ownership, Stage};
 use crate::row::{InvalidRow, PartitionRow, ShardRow};
 
 /// The last entry in the checkpoint of each shard that has one.
@@ -31,7 +32,13 @@ pub fn checkpoints(kv: &Store) -> Result<BTreeMap<ShardId, EntryId>, LocalReplic
 /// without writing anything.
 #[derive(Debug)]
 pub struct Tally {
-    partitions: BTreeMap<PartitionId, PartitionCheckpoint>,
+    partitions: BTreeMap<PartitionId, TalliedPartition>,
+}
+
+#[derive(Debug, Default)]
+struct TalliedPartition {
+    ownership: Ownership,
+    state: PartitionCheckpoint,
 }
 
 impl Tally {
@@ -43,8 +50,9 @@ impl Tally {
         let mut partitions = BTreeMap::new();
         for (key, bytes) in kv.scan(KeyPrefix::PartitionCheckpoint(shard))? {
             let Key::PartitionCheckpoint(_, partition) = key else { return Err(InvalidRow.into()) };
-            let state = PartitionCheckpoint::decode(&PartitionRow::decode(&bytes)?.checkpoint);
-            partitions.insert(partition, state.map_err(|_| InvalidRow)?);
+            let row = PartitionRow::decode(&bytes)?;
+            let state = PartitionCheckpoint::decode(&row.checkpoint).map_err(|_| InvalidRow)?;
+            partitions.insert(partition, TalliedPartition { ownership: row.ownership, state });
         }
         Ok(Self { partitions })
     }
@@ -57,46 +65,91 @@ impl Tally {
         for command in Bundle::decode(entry)?.commands {
             match command {
                 Command::Append { partition, batch } => {
-                    if let Some(state) = self.partitions.get_mut(&partition) {
+                    if let Some(state) = self.served_state_mut(partition) {
                         state.follow(&batch);
                     }
                 }
                 Command::AppendIf { partition, check, batch } => {
-                    if let Some(state) = self.partitions.get_mut(&partition) {
+                    if let Some(state) = self.served_state_mut(partition) {
                         state.follow_if(check, &batch);
                     }
                 }
                 Command::Transaction { partition, command } => {
-                    if let Some(state) = self.partitions.get_mut(&partition) {
+                    if let Some(state) = self.served_state_mut(partition) {
                         state.follow_participant(command);
                     }
                 }
-                Command::Control(PartitionControl::Open { partition, .. }) => {
-                    self.partitions.entry(partition).or_default();
-                }
-                Command::Control(PartitionControl::Close { partition, .. }) => {
-                    self.partitions.remove(&partition);
-                }
-                Command::Control(PartitionControl::Adopt { partition, state, .. }) => {
-                    // Apply also rejects a state that it cannot decode.
-                    if let Ok(state) = PartitionCheckpoint::decode(&state) {
-                        self.partitions.insert(partition, state);
-                    }
-                }
+                Command::Control(control) => self.follow_control(&control),
                 // These commands change no end offset that readers see.
-                Command::Import { .. }
-                | Command::Control(_)
-                | Command::Group(_)
-                | Command::Queue { .. } => {}
+                Command::Import { .. } | Command::Group(_) | Command::Queue { .. } => {}
             }
         }
         Ok(())
+    }
+
+    /// The state of a partition that accepts appends.
+    fn served_state_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionCheckpoint> {
+        let hosted = self.partitions.get_mut(&partition)?;
+        if hosted.ownership.is_open() { Some(&mut hosted.state) } else { None }
+    }
+
+    /// Ignores a command that is repeated or belongs to another move, as apply does.
+    fn follow_control(&mut self, control: &PartitionControl) {
+        match *control {
+            PartitionControl::Open { partition, .. } => {
+                self.partitions.entry(partition).or_default();
+            }
+            PartitionControl::Close { partition, arrived_by } => {
+                if let Some(hosted) = self.partitions.get(&partition)
+                    && hosted.ownership.arrived_by == arrived_by
+                {
+                    self.partitions.remove(&partition);
+                }
+            }
+            PartitionControl::Receive { partition, by, .. } => {
+                let hosted = self.partitions.get(&partition);
+                if hosted.is_none_or(|hosted| hosted.ownership.claim(by) == Claim::Replaces) {
+                    let ownership = Ownership::receiving(by);
+                    let state = PartitionCheckpoint::default();
+                    self.partitions.insert(partition, TalliedPartition { ownership, state });
+                }
+            }
+            PartitionControl::Seal { partition, by } => {
+                if let Some(hosted) = self.partitions.get_mut(&partition)
+                    && hosted.ownership.is_open()
+                    && hosted.ownership.arrived_by.is_none_or(|arrived_by| arrived_by < by)
+                {
+                    hosted.ownership.stage = Stage::Sealed(by);
+                }
+            }
+            PartitionControl::Unseal { partition, by } => {
+                if let Some(hosted) = self.partitions.get_mut(&partition)
+                    && hosted.ownership.stage == Stage::Sealed(by)
+                {
+                    hosted.ownership.stage = Stage::Open;
+                }
+            }
+            // Apply also checks that the copy is complete. The tally does not follow the copy, and
+            // assumes that it is.
+            PartitionControl::Adopt { partition, by, ref state, .. } => {
+                if let Some(hosted) = self.partitions.get_mut(&partition)
+                    && hosted.ownership.is_receiving(by)
+                    && let Ok(state) = PartitionCheckpoint::decode(state)
+                {
+                    hosted.ownership.stage = Stage::Open;
+                    hosted.state = state;
+                }
+            }
+            PartitionControl::Cut { .. }
+            | PartitionControl::TakeOver { .. }
+            | PartitionControl::Trim { .. } => {}
+        }
     }
 
     /// The offset that the next event of each partition would get.
     pub fn ends(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
         self.partitions
             .iter()
-            .map(|(partition, state)| (*partition, state.progress().high_watermark()))
+            .map(|(partition, hosted)| (*partition, hosted.state.progress().high_watermark()))
     }
 }

@@ -267,6 +267,39 @@ fn full_producer_and_queue_tables_survive_a_restart_a_snapshot_and_a_move() {
 }
 
 #[test]
+fn a_tally_ignores_the_commands_that_apply_ignores() {
+    let mut replica = Replica::new();
+    replica.apply(vec![open(0), append(0, 3, 1), seal(0, BY)]);
+    replica.checkpoint();
+    let mut tally = crate::Tally::open(&replica.machine().env.kv, SHARD).unwrap();
+
+    let back = MoveId::new(8);
+    let away = MoveId::new(9);
+    let state = PartitionCheckpoint::bare(Progress::new(Offset::new(7), Offset::new(7))).encode();
+    let close_returned =
+        PartitionControl::Close { partition: partition(0), arrived_by: Some(back) };
+    for (step, commands) in [
+        ("sealed in the checkpoint", vec![append(0, 1, 1)]),
+        ("moved back", vec![receive(0, back, false), adopt(0, back, 9, state.clone())]),
+        ("late commands", vec![close(0), seal(0, BY), receive(0, BY, true), append(0, 1, 1)]),
+        ("adopted twice", vec![adopt(0, back, 9, state)]),
+        ("sealed", vec![seal(0, away), unseal(0, BY), append(0, 1, 1)]),
+        ("unsealed", vec![unseal(0, away), append(0, 1, 1)]),
+        ("closed", vec![Command::Control(close_returned)]),
+    ] {
+        let bundle = Bundle { commands, ..Bundle::default() };
+        tally.follow(bundle.encode()).unwrap();
+        replica.apply(bundle.commands);
+
+        let mut applied_ends = Vec::new();
+        for (id, hosted) in &replica.machine().hosted {
+            applied_ends.push((*id, hosted.partition.progress().high_watermark()));
+        }
+        assert_eq!(Vec::from_iter(tally.ends()), applied_ends, "{step}");
+    }
+}
+
+#[test]
 fn a_move_that_was_called_off_leaves_the_partition_where_it_was() {
     let (mut from, mut to) = (source(), Replica::new());
     to.apply(vec![receive(0, BY, false)]);
