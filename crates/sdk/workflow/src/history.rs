@@ -28,6 +28,8 @@ pub(crate) struct History {
     pub(crate) read_time: TimestampMs,
     /// The same moment on the local clock.
     pub(crate) read_instant: Instant,
+    /// Also applies when the instance is read again after a conflict.
+    pub(crate) missing_definition: MissingDefinition,
 }
 
 /// What a load does if the definition of the instance was deleted.
@@ -110,6 +112,7 @@ impl Flow {
             progress,
             read_time,
             read_instant,
+            missing_definition: missing,
         })
     }
 
@@ -138,7 +141,7 @@ impl Flow {
             if !matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
                 return Err(error);
             }
-            *history = Box::pin(self.load(&history.key)).await?;
+            *history = Box::pin(self.load_with(&history.key, history.missing_definition)).await?;
         }
     }
 

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::FlowState::{Compensated, CompensationFailed, Completed, Failed, Terminated};
+use crate::history::MissingDefinition;
 use crate::{Filter, Flow, FlowState, Nack, Outcome, Running, State, Task, Verb, WaitReason};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -181,6 +182,24 @@ async fn an_instance_without_its_definition_is_shown_and_can_only_be_terminated(
     assert_eq!(flow.terminate("1").await?, Terminated);
     let unknown = Flow::new(&bus, "g").get_even_if_undefined("1").await;
     assert_eq!(code(unknown), Some(ErrorCode::UnknownFlow));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_without_its_definition_is_terminated_after_a_conflict() -> Result<()> {
+    let bus = Bus::memory("test");
+    let with_cached_definition = Flow::new(&bus, "f");
+    with_cached_definition.apply(&format!("flow: f\n{STEPS}")).await?;
+    with_cached_definition.start(&json!({})).key("1").await?;
+    bus.client().admin().delete_topic("flow.f.definition").await?;
+
+    let flow = Flow::new(&bus, "f");
+    let mut stale_history = flow.load_with("1", MissingDefinition::Accept).await?;
+    with_cached_definition.cancel("1").await?;
+    let verb = Verb::Terminate { reason: None };
+    flow.change(&mut stale_history, None, |_, decision| decision.apply_verb("f/1", &verb)).await?;
+
+    assert_eq!(flow.load("1").await?.progress.state, Terminated);
     Ok(())
 }
 

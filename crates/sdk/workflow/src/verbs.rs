@@ -70,6 +70,7 @@ impl StartFlow {
             ),
             read_time: now,
             read_instant: Instant::now(),
+            missing_definition: MissingDefinition::Reject,
         };
 
         let definition_id = definition_event.header_text(ID_HEADER).unwrap_or_default();
