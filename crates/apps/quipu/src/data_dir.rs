@@ -62,21 +62,21 @@ pub(crate) fn examine(dir: &Path, is_thorough: bool) -> anyhow::Result<Vec<Findi
     check_journal(&*disk, &dir.join("journal"), &mut findings);
 
     // Skip the tables during a rebuild, which replaces them and may already have moved them.
-    let expected =
-        if is_rebuilding { BTreeMap::new() } else { check_tables(&*disk, dir, &mut findings) };
+    let expected = if is_rebuilding { None } else { check_tables(&*disk, dir, &mut findings) };
     check_partitions(&*disk, &dir.join("partitions"), expected, is_thorough, &mut findings);
     check_free_space(dir, &mut findings);
     Ok(findings)
 }
 
-/// Checks the tables, and returns the offsets that each partition's directory must hold.
+/// Checks the tables, and returns the offsets that each partition's directory must hold. Returns
+/// `None` if the tables cannot be read.
 fn check_tables(
     disk: &dyn Disk,
     dir: &Path,
     findings: &mut Vec<Finding>,
-) -> BTreeMap<PathBuf, Progress> {
+) -> Option<BTreeMap<PathBuf, Progress>> {
     match quipu_server::inspect::tables(disk, dir) {
-        Ok(expected) => expected.into_iter().collect(),
+        Ok(expected) => Some(expected.into_iter().collect()),
         Err(error) => {
             findings.push(Finding::new(
                 Severity::Error,
@@ -87,7 +87,7 @@ fn check_tables(
                  nodes hold all of its data, it is rebuilt from them. If it is the only node and \
                  does not start, restore a backup: the tables cannot be recreated from segments",
             ));
-            BTreeMap::new()
+            None
         }
     }
 }
@@ -220,10 +220,13 @@ fn check_journal(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) {
 fn check_partitions(
     disk: &dyn Disk,
     dir: &Path,
-    mut expected: BTreeMap<PathBuf, Progress>,
+    expected: Option<BTreeMap<PathBuf, Progress>>,
     is_thorough: bool,
     findings: &mut Vec<Finding>,
 ) {
+    let are_checkpoints_known = expected.is_some();
+    let mut expected = expected.unwrap_or_default();
+
     let mut segments = 0;
     let mut bytes = 0;
     let mut partition_count = 0;
@@ -236,7 +239,13 @@ fn check_partitions(
     let depth = if is_thorough { InspectDepth::Checksums } else { InspectDepth::Headers };
     for path in bar.wrap_iter(dirs.into_iter()) {
         let expected = expected.remove(&path);
-        let report = match quipu_segment::inspect(disk, &path, depth) {
+        let flushed_end = match expected {
+            Some(progress) => Some(progress.high_watermark()),
+            // No checkpoint covers a record in this directory.
+            None if are_checkpoints_known => Some(Offset::ZERO),
+            None => None,
+        };
+        let report = match quipu_segment::inspect(disk, &path, depth, flushed_end) {
             Ok(report) => report,
             Err(error) => {
                 findings.push(unreadable(&path, &error.to_string()));

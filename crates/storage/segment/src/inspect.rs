@@ -1,4 +1,4 @@
-//! Read-only inspection of a log's files, without a checkpoint.
+//! Read-only inspection of a log's files.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,17 +34,25 @@ pub struct LogReport {
     pub end: Offset,
     /// The segments that are damaged or do not end where the next one starts, in order.
     pub damaged: Vec<Corruption>,
-    /// The torn tail of the last segment, as a crash leaves it. The next start truncates the tail,
-    /// or fails if a checkpoint covers data after the tear.
+    /// The start of a torn tail, as a crash or a power cut leaves it. The next start truncates the
+    /// tail, or fails if a checkpoint covers data after the tear.
     pub torn: Option<Corruption>,
 }
 
 /// Scans all batches in `dir`. It changes nothing, and may see a partially written batch if the log
 /// is in use.
 ///
+/// `flushed_end` is the end of the log in its last checkpoint, if that is known. A power cut can
+/// leave holes anywhere in the data after it, so a defect there is a torn tail.
+///
 /// # Errors
 /// Fails if a file or the directory cannot be read. Damage is included in the report instead.
-pub fn inspect(disk: &dyn Disk, dir: &Path, depth: InspectDepth) -> Result<LogReport, FileFailure> {
+pub fn inspect(
+    disk: &dyn Disk,
+    dir: &Path,
+    depth: InspectDepth,
+    flushed_end: Option<Offset>,
+) -> Result<LogReport, FileFailure> {
     let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
 
     // A merge copies adjacent segments into one file, which then replaces them. If a crash
@@ -65,11 +73,15 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, depth: InspectDepth) -> Result<LogRe
     }
 
     let start = bytes_by_base.keys().next().copied().unwrap_or_default();
-    let mut report =
-        LogReport { segments: bytes_by_base.len(), start, end: start, ..LogReport::default() };
+    let mut report = LogReport {
+        segments: bytes_by_base.len(),
+        bytes: bytes_by_base.values().sum(),
+        start,
+        end: start,
+        ..LogReport::default()
+    };
     let mut segments = bytes_by_base.into_iter().peekable();
     while let Some((base, bytes)) = segments.next() {
-        report.bytes += bytes;
         let path = file_name::path(dir, base, kind_of(base));
         let file = disk
             .open(&path, OpenMode::Read)
@@ -77,32 +89,37 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, depth: InspectDepth) -> Result<LogRe
         let mut window = Window::new(&*file, &path, bytes, READ_AHEAD_BYTES);
         let next_base = segments.peek().map(|(base, _)| *base);
 
-        match scan_segment(&mut window, base, depth)? {
+        let condition = scan_segment(&mut window, base, depth)?;
+        // Only the last segment is written to, so only its last batch can be interrupted.
+        let is_interrupted_write =
+            matches!(condition, Condition::Torn { .. }) && next_base.is_none();
+        let (valid_end, corruption) = match condition {
             Condition::Intact { end } => {
-                if let Some(next) = next_base
-                    && next != end
-                {
-                    let defect =
-                        Defect::Mismatch { field: "end", expected: next.get(), found: end.get() };
-                    report.damaged.push(Corruption::at_byte(&path, bytes, defect));
-                } else {
+                let Some(next) = next_base.filter(|next| *next != end) else {
                     report.end = end;
-                }
+                    continue;
+                };
+                let defect =
+                    Defect::Mismatch { field: "end", expected: next.get(), found: end.get() };
+                (end.min(next), Corruption::at_byte(&path, bytes, defect))
             }
-            // In a sealed segment, an incomplete batch is damage.
-            Condition::Torn { end, corruption } if next_base.is_none() => {
-                report.end = end;
-                report.torn = Some(corruption);
+            Condition::Torn { end, corruption } | Condition::Damaged { end, corruption } => {
+                (end, corruption)
             }
-            Condition::Torn { corruption, .. } | Condition::Damaged(corruption) => {
-                report.damaged.push(corruption);
-            }
+        };
+
+        let is_unflushed = flushed_end.is_some_and(|flushed_end| valid_end >= flushed_end);
+        if is_interrupted_write || is_unflushed {
+            report.end = valid_end;
+            report.torn = Some(corruption);
+            break;
         }
+        report.damaged.push(corruption);
     }
     Ok(report)
 }
 
-/// The result of scanning one segment. `end` is the offset after its last valid batch.
+/// The result of scanning one segment. The batches before the offset `end` are valid.
 enum Condition {
     Intact {
         end: Offset,
@@ -113,7 +130,10 @@ enum Condition {
         corruption: Corruption,
     },
     /// An invalid batch is followed by another batch.
-    Damaged(Corruption),
+    Damaged {
+        end: Offset,
+        corruption: Corruption,
+    },
 }
 
 /// Scans a segment up to its first invalid batch.
@@ -156,11 +176,10 @@ fn classify(
     batch: &LocatedBatch,
     corruption: Corruption,
 ) -> Result<Condition, FileFailure> {
+    let end = batch.header.base_offset;
     match scan::find(window, batch.end(), batch.next) {
-        Ok(_) => Ok(Condition::Damaged(corruption)),
-        Err(ScanError::Corruption(_)) => {
-            Ok(Condition::Torn { end: batch.header.base_offset, corruption })
-        }
+        Ok(_) => Ok(Condition::Damaged { end, corruption }),
+        Err(ScanError::Corruption(_)) => Ok(Condition::Torn { end, corruption }),
         Err(ScanError::Io(failure)) => Err(failure),
     }
 }

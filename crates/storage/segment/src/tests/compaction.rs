@@ -446,7 +446,7 @@ fn a_crash_during_a_merge_leaves_the_originals_or_the_merged_segment() {
         }
         drop(log);
         let disk = if step % 2 == 0 { disk.power_cut() } else { disk.restart() };
-        let report = inspect(&disk, &dir(), InspectDepth::Checksums).unwrap();
+        let report = inspect(&disk, &dir(), InspectDepth::Checksums, None).unwrap();
         assert_eq!((report.damaged, report.end), (Vec::new(), end.next), "step {step}");
         let log = open(&disk, &config(1, 0), 0, end);
         no_trace_is_left(&disk);

@@ -1,10 +1,10 @@
-//! Inspection of files without a checkpoint.
+//! Inspection of a log's files.
 
 use super::*;
 use crate::{Corruption, LogReport, inspect};
 
 fn look(disk: &FaultyDisk) -> LogReport {
-    inspect(disk, &dir(), InspectDepth::Checksums).expect("the files can be read")
+    inspect(disk, &dir(), InspectDepth::Checksums, None).expect("the files can be read")
 }
 
 fn mismatched_field(damage: &Corruption) -> &'static str {
@@ -43,7 +43,7 @@ fn damage_is_distinguished_from_a_torn_tail() {
 
     let disk = clean.restart();
     disk.flip_bit(&log_path(0), 70, 0);
-    let damaged = |depth| inspect(&disk, &dir(), depth).unwrap().damaged.len();
+    let damaged = |depth| inspect(&disk, &dir(), depth, None).unwrap().damaged.len();
     assert_eq!(
         (damaged(InspectDepth::Headers), damaged(InspectDepth::Checksums)),
         (0, 1),
@@ -101,4 +101,28 @@ fn a_last_batch_with_a_wrong_checksum_is_a_torn_tail() {
     assert_eq!(report.damaged, []);
     assert!(report.torn.is_some());
     assert_eq!(report.end, Offset::new(3));
+}
+
+#[test]
+fn a_hole_is_damage_only_in_data_that_a_checkpoint_covers() {
+    // The hole is in the batch at offset 4: in the last segment, and in a sealed one.
+    for batch_count in [8, 9] {
+        let disk = faulty(44);
+        let (mut log, _, _) = four_per_segment(&disk, batch_count);
+        log.flush().unwrap();
+        drop(log);
+        let byte_in_first_record = 70;
+        disk.flip_bit(&log_path(4), byte_in_first_record, 0);
+        let inspect_flushed_to =
+            |end| inspect(&disk, &dir(), InspectDepth::Checksums, Some(Offset::new(end))).unwrap();
+
+        let report = inspect_flushed_to(4);
+        assert_eq!(report.damaged, []);
+        assert!(report.torn.is_some());
+        assert_eq!(report.end, Offset::new(4));
+
+        let report = inspect_flushed_to(5);
+        assert_eq!(report.damaged.len(), 1);
+        assert_eq!(report.torn, None);
+    }
 }

@@ -147,7 +147,7 @@ fn a_lost_first_segment_is_repaired_from_the_log_start() {
 fn an_inspection_shows_every_loss() {
     for (case, (lose, _)) in LOSSES.into_iter().enumerate() {
         let (disk, _, _, end) = after(lose);
-        let report = crate::inspect(&disk, &dir(), InspectDepth::Headers).unwrap_or_default();
+        let report = crate::inspect(&disk, &dir(), InspectDepth::Headers, None).unwrap_or_default();
         let is_whole = report.start == Offset::ZERO && report.end == end.next;
         assert!(!is_whole || !report.damaged.is_empty(), "case {case}");
     }
