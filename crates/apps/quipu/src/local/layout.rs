@@ -362,8 +362,7 @@ pub(super) fn put(root: &mut toml::Table, key: &str, value: toml::Value) -> anyh
 }
 
 /// The number of processors, which the nodes of a local cluster share. With fewer than two
-/// processors per node, a second shard per node only makes the Raft entries (bundles) smaller
-/// (`docs/benchmarks.md`, *Shards and processors*).
+/// processors per node, a second shard per node only makes the Raft entries (bundles) smaller.
 fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
