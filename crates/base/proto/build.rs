@@ -10,6 +10,9 @@ use protox::prost_reflect::{
     Value,
 };
 
+/// The enums that messages print by name. `src/enums.rs` has the names.
+const PRINTED_ENUMS: [&str; 3] = ["GroupState", "QueueEntryState", "TransactionState"];
+
 fn main() -> Result<(), Box<dyn Error>> {
     // Read the variable when the script runs and not when it is compiled, because checkouts that
     // share a target directory also share this build script binary. `proto` is a link to the
@@ -63,12 +66,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         let path = format!(".{}", message.full_name());
         builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
         builder = builder.field_attribute(format!("{path}.error"), "#[serde(skip)]");
+        for field in message.fields() {
+            if let Kind::Enum(field_type) = field.kind() {
+                let function = format!("crate::enums::serialize_name::<{}, _>", field_type.name());
+                let attribute = format!("#[serde(serialize_with = {function:?})]");
+                builder = builder.field_attribute(format!("{path}.{}", field.name()), attribute);
+            }
+        }
     }
     Ok(builder.compile_fds(compiler.file_descriptor_set())?)
 }
 
-/// Whether a message can be printed as JSON, without its `error`. Bytes and enums cannot, because
-/// they would appear as numbers.
+/// Whether a message can be printed as JSON, without its `error`. Bytes and most enums cannot,
+/// because they would appear as numbers.
 fn is_printable(message: &MessageDescriptor) -> bool {
     let is_result = message.package_name() == "quipu.v1" && !message.name().ends_with("Request");
     is_result && message.fields().all(|field| field.name() == "error" || is_printable_field(&field))
@@ -78,7 +88,8 @@ fn is_printable_field(field: &FieldDescriptor) -> bool {
     let kind = field.kind();
     // Protobuf wraps each `optional` field in a synthetic oneof.
     let is_in_oneof = field.containing_oneof().is_some_and(|oneof| !oneof.is_synthetic());
-    !matches!(kind, Kind::Bytes | Kind::Enum(_))
+    !matches!(kind, Kind::Bytes)
+        && kind.as_enum().is_none_or(|it| PRINTED_ENUMS.contains(&it.name()))
         && !is_in_oneof
         && kind.as_message().is_none_or(is_printable)
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, NewTopic};
+use quipu_client::{Client, NewTopic, NodeState};
 use quipu_testkit::{KafkaConnection, Ledger, dataset, until};
 use serde_json::Value;
 
@@ -141,7 +141,11 @@ async fn is_well(client: &Client) -> Result<()> {
     until("a healthy cluster", WELL_WAIT, async || {
         let cluster = client.admin().describe_cluster().await?;
         ensure!(cluster.is_healthy, "{:?}", cluster.problems);
-        ensure!(cluster.nodes.iter().all(|node| node.state == "active"), "{:?}", cluster.nodes);
+        ensure!(
+            cluster.nodes.iter().all(|node| node.state == NodeState::Active),
+            "{:?}",
+            cluster.nodes
+        );
         Ok(())
     })
     .await

@@ -11,7 +11,7 @@ mod steps;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quipu_client::{NewRecord, NewTopic, NodeChange, NodeId, ShardId};
+use quipu_client::{NewRecord, NewTopic, NodeChange, NodeId, ReplicaRole, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 use quipu_types::{Effect, ErrorCode};
 
@@ -88,7 +88,10 @@ async fn consumer_groups_outlive_the_node_that_formed_the_cluster() -> Result<()
     until("the new nodes to become voters", MOVE_WAIT, async || {
         for node in [2, 3] {
             let replica = client.admin().describe_replica(NodeId::new(node), "fees", 0).await?;
-            ensure!(replica.role == "follower" || replica.role == "leader", "{replica:?}");
+            ensure!(
+                matches!(replica.role, ReplicaRole::Follower | ReplicaRole::Leader),
+                "{replica:?}"
+            );
         }
         Ok(())
     })

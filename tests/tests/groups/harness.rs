@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use quipu_client::{
-    Client, Consumer, ConsumerBuilder, Message, NewRecord, NewTopic, Producer, TopicPartition,
+    Client, Consumer, ConsumerBuilder, GroupState, Message, NewRecord, NewTopic, Producer,
+    TopicPartition,
 };
 use quipu_testkit::{Cluster, ClusterOptions, SharedCluster, until};
 use tokio::sync::watch;
@@ -267,7 +268,12 @@ pub(crate) async fn owners(
 ) -> Result<BTreeMap<String, String>> {
     until("a stable group", WAIT, || async {
         let group = client.admin().describe_group(group).await?;
-        ensure!(group.summary.state == "stable", "{} {}", group.summary.state, group.last_change);
+        ensure!(
+            group.summary.state() == GroupState::Stable,
+            "{} {}",
+            group.summary.state(),
+            group.last_change
+        );
         ensure!(group.members.len() == members, "{} members", group.members.len());
         let owners = group.partitions.iter().filter_map(|partition| {
             let name = format!("{}/{}", partition.topic, partition.partition);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::Client;
+use quipu_client::{Client, GroupState};
 use quipu_testkit::{SharedCluster, until};
 use quipu_types::ErrorCode;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -201,8 +201,8 @@ async fn partitions_are_spread_evenly_as_members_join() -> Result<()> {
         member.leave().await?;
     }
     until("an empty group", WAIT, || async {
-        let state = client.admin().describe_group(group).await?.summary.state;
-        ensure!(state == "empty", "{state}");
+        let state = client.admin().describe_group(group).await?.summary.state();
+        ensure!(state == GroupState::Empty, "{state}");
         Ok(())
     })
     .await

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{
     Client, ConsumerBuilder, ErrorCode, NewRecord, NewTopic, Pipe, PipeOutput, Record, Start,
-    StepError,
+    StepError, TransactionState,
 };
 use quipu_testkit::{Cluster, SharedCluster, read_all, signal, until};
 use tokio::process::{Child, Command};
@@ -294,7 +294,7 @@ async fn each_record_is_copied_once_while_copiers_and_their_coordinator_are_kill
         until(id, WAIT, async || {
             let all = admin.list_transactions().await?;
             all.iter()
-                .find(|it| it.id == id && it.state == "open")
+                .find(|it| it.id == id && it.state() == TransactionState::Open)
                 .map(drop)
                 .context("none is open")
         })

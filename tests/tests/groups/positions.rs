@@ -1,7 +1,7 @@
 //! Committed offsets: commits, resets, fencing and durability.
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::TopicPartition;
+use quipu_client::{GroupState, TopicPartition};
 use quipu_testkit::until;
 use quipu_types::ErrorCode;
 
@@ -84,7 +84,8 @@ async fn positions_without_members_are_stored_shown_and_deleted() -> Result<()> 
     // Only the leader of the group's shard lists it.
     until("the group to be listed", WAIT, || async {
         let listed = admin.list_groups().await?;
-        let is_listed = listed.iter().any(|group| group.group == GROUP && group.state == "empty");
+        let is_listed =
+            listed.iter().any(|group| group.group == GROUP && group.state() == GroupState::Empty);
         ensure!(is_listed, "{listed:?}");
         Ok(())
     })

@@ -1,6 +1,7 @@
 //! A change acts on what its preview has shown, whatever has happened since.
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::TransactionState;
 use quipu_proto::v1;
 use quipu_proto::v1::transactions_client::TransactionsClient;
 use quipu_testkit::{read_all, until};
@@ -130,9 +131,9 @@ pub(super) async fn only_the_previewed_transaction_is_aborted(plain: &Plain) -> 
     let outdated = preview(plain, &path, "", "Abort the transaction").await?;
     open_transaction(plain, id).await?;
     outdated.confirm("", 409, "nothing was aborted").await?;
-    ensure!(admin.list_transactions().await?.iter().any(|it| it.state == "open"));
+    ensure!(admin.list_transactions().await?.iter().any(|it| it.state() == TransactionState::Open));
     preview(plain, &path, "", "Abort the transaction").await?.confirm("", 200, "Aborted").await?;
-    ensure!(admin.list_transactions().await?.iter().all(|it| it.state != "open"));
+    ensure!(admin.list_transactions().await?.iter().all(|it| it.state() != TransactionState::Open));
     Ok(())
 }
 

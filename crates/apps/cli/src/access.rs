@@ -3,7 +3,9 @@
 mod issuers;
 
 use anyhow::Context;
-use quipu_client::{AccessChange, Admin, Denials, NewToken, Role, TimestampMs, Token, User};
+use quipu_client::{
+    AccessChange, Admin, Denials, Enforcement, NewToken, Role, TimestampMs, Token, User,
+};
 use quipu_types::named;
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
@@ -206,7 +208,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                 ("credential", caller.credential.clone()),
                 ("expires", expiry(caller.expires_ms)),
                 ("roles", caller.roles.join(" ")),
-                ("auth.client", caller.enforcement.clone()),
+                ("auth.client", caller.enforcement.to_string()),
             ];
             let optional = [
                 ("user groups", caller.groups.join(" ")),
@@ -319,7 +321,7 @@ async fn governs_without_role(admin: &Admin, user: &str, roles: &[String]) -> an
 /// Points out that rules have no effect, so that a user does not rely on them.
 async fn warn_if_open(admin: &Admin) {
     if let Ok(caller) = admin.who_am_i().await
-        && caller.enforcement != "require"
+        && caller.enforcement != Enforcement::Require
     {
         output::note(&format!(
             "note: rules are not enforced, because auth.client is {}",

@@ -16,7 +16,7 @@ use crate::args::{ClusterVerb, Format, Global};
 use crate::confirm::confirm;
 use crate::output::optional;
 use crate::{connect, output, waiting};
-use quipu_client::{Admin, ClusterDescription, ReplicaMove};
+use quipu_client::{Admin, ClusterDescription, NodeState, ReplicaMove};
 use quipu_insight::doctor::builds::{self, Builds};
 
 /// Runs the subcommand.
@@ -122,7 +122,7 @@ fn print_info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::R
 
     let nodes = cluster.nodes.iter().map(|node| {
         let liveness = if node.is_alive { "alive" } else { "down" };
-        let state = if node.state == "active" {
+        let state = if node.state == NodeState::Active {
             liveness.to_owned()
         } else {
             format!("{liveness}, {}", node.state)

@@ -74,7 +74,7 @@ fn list(global: &Global, groups: &[Group]) -> anyhow::Result<()> {
             let rows = groups.iter().map(|group| {
                 vec![
                     group.group.clone(),
-                    group.state.clone(),
+                    group.state().to_string(),
                     group.members.to_string(),
                     group.positions.to_string(),
                     group.epoch.to_string(),
@@ -90,13 +90,13 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         return output::json(group);
     }
     if global.output == Format::Raw {
-        return output::line(&group.summary.state);
+        return output::line(&group.summary.state().to_string());
     }
 
     output::note(&format!(
         "{}: {}, epoch {}, assignor {}, coordinated by node {}",
         group.summary.group,
-        group.summary.state,
+        group.summary.state(),
         group.summary.epoch,
         escaped(&group.assignor),
         group.coordinator

@@ -4,7 +4,9 @@ mod drain;
 mod health;
 mod log_level;
 
-use quipu_client::{Admin, ClusterDescription, NodeChange, NodeDescription, NodeId, ShardId};
+use quipu_client::{
+    Admin, ClusterDescription, NodeChange, NodeDescription, NodeId, NodeState, ShardId,
+};
 use serde::Serialize;
 
 use crate::args::{DecommissionArgs, Format, Global, NodeLeave, NodeVerb};
@@ -54,7 +56,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
     let remaining_nodes: Vec<&NodeDescription> = cluster
         .nodes
         .iter()
-        .filter(|it| it.node_id != node && it.state != "decommissioning")
+        .filter(|it| it.node_id != node && it.state != NodeState::Decommissioning)
         .collect();
     match remaining_nodes.len() {
         1 => output::note("warning: only one node would remain, so a disk failure would lose data"),
@@ -90,7 +92,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
 struct Row<'a> {
     node_id: u64,
     is_alive: bool,
-    state: &'a str,
+    state: NodeState,
     drained_until_ms: Option<u64>,
     drained_until_restart: bool,
     is_controller: bool,
@@ -137,7 +139,7 @@ fn list(global: &Global, cluster: &ClusterDescription) -> anyhow::Result<()> {
                 let controller_text = if row.is_controller { "yes" } else { "" };
                 vec![
                     row.node_id.to_string(),
-                    row.state.to_owned(),
+                    row.state.to_string(),
                     alive_text.to_owned(),
                     row.replicas.to_string(),
                     row.leads.to_string(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use indicatif::{HumanBytes, HumanDuration};
 use quipu_client::{
-    Admin, NodeId, PartitionDescription, ReplicaDescription, ShardId, SnapshotReceipt,
+    Admin, NodeId, PartitionDescription, ReplicaDescription, ReplicaRole, ShardId, SnapshotReceipt,
 };
 use serde::Serialize;
 
@@ -17,8 +17,6 @@ use crate::{connect, output, waiting};
 
 /// How long a node may take to describe its replica.
 const REPLICA_WAIT: Duration = Duration::from_secs(4);
-/// The value of [`ReplicaDescription::role`] on a leader.
-const LEADER_ROLE: &str = "leader";
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
@@ -146,7 +144,7 @@ fn progress(
     let leader = responses_by_node
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
-        .filter(|description| description.role == LEADER_ROLE)
+        .filter(|description| description.role == ReplicaRole::Leader)
         .max_by_key(|description| description.committed_index)
         .cloned();
     let replicas: Vec<Replica> = responses_by_node
@@ -225,7 +223,7 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
         let description = replica.description.as_ref();
         vec![
             replica.node.to_string(),
-            optional(description.map(|it| &it.role)),
+            optional(description.map(|it| it.role)),
             state_name(replica.state).to_owned(),
             optional(description.and_then(|it| it.high_watermark)),
             optional(replica.lag_records),
@@ -276,11 +274,11 @@ fn format_transfer(transfer: &Transfer) -> String {
 mod tests {
     use super::*;
 
-    fn description(node_id: u64, role: &str, end: u64, applied: u64) -> ReplicaDescription {
+    fn description(node_id: u64, role: ReplicaRole, end: u64, applied: u64) -> ReplicaDescription {
         ReplicaDescription {
             node_id,
             shard: 4,
-            role: role.to_owned(),
+            role,
             log_start: Some(0),
             high_watermark: Some(end),
             size_bytes: 10,
@@ -311,13 +309,13 @@ mod tests {
         let behind = ReplicaDescription {
             receiving: Some(receipt),
             high_watermark: None,
-            ..description(3, "learner", 0, 7)
+            ..description(3, ReplicaRole::Learner, 0, 7)
         };
         let all = vec![
-            (1, Ok(description(1, "leader", 500, 90))),
-            (2, Ok(description(2, "follower", 500, 89))),
+            (1, Ok(description(1, ReplicaRole::Leader, 500, 90))),
+            (2, Ok(description(2, ReplicaRole::Follower, 500, 89))),
             (3, Ok(behind)),
-            (4, Ok(description(4, "follower", 400, 80))),
+            (4, Ok(description(4, ReplicaRole::Follower, 400, 80))),
             (5, Err("no answer".to_owned())),
         ];
         let progress = progress("fees", &partition(), all);
@@ -350,8 +348,8 @@ mod tests {
 
     #[test]
     fn a_deposed_leader_is_compared_with_its_successor() {
-        let deposed = description(1, "leader", 400, 80);
-        let successor = description(2, "leader", 500, 90);
+        let deposed = description(1, ReplicaRole::Leader, 400, 80);
+        let successor = description(2, ReplicaRole::Leader, 500, 90);
 
         let progress = progress("fees", &partition(), vec![(1, Ok(deposed)), (2, Ok(successor))]);
 
@@ -364,8 +362,11 @@ mod tests {
 
     #[test]
     fn without_a_leader_no_replica_is_behind_and_a_new_transfer_has_no_estimate() {
-        let alone =
-            progress("fees", &partition(), vec![(2, Ok(description(2, "candidate", 5, 5)))]);
+        let alone = progress(
+            "fees",
+            &partition(),
+            vec![(2, Ok(description(2, ReplicaRole::Candidate, 5, 5)))],
+        );
         assert_eq!((alone.replicas[0].state, alone.leader), (State::Unknown, Some(1)));
         let begun = SnapshotReceipt { bytes: 0, records: 0, records_missing: 9, elapsed_ms: 0 };
         let begun = Transfer::of(&begun);

@@ -1,6 +1,6 @@
 //! `quipu policy`: settings that topics inherit based on their names.
 
-use quipu_client::Policy;
+use quipu_client::{Enforcement, Policy};
 
 use crate::args::{Format, Global, PolicyVerb};
 use crate::confirm::{confirm, confirm_or_warn, warn_of_effect};
@@ -30,7 +30,10 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                     admin.set_policy(policy).await?
                 };
                 if stored_policy.config.get("require-ticket").is_some_and(|value| value == "true")
-                    && admin.who_am_i().await.is_ok_and(|caller| caller.enforcement != "require")
+                    && admin
+                        .who_am_i()
+                        .await
+                        .is_ok_and(|caller| caller.enforcement != Enforcement::Require)
                 {
                     output::note(
                         "note: require-ticket has no effect unless auth.client is require",

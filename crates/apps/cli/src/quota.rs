@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_access::{Limit, QuotaTarget};
-use quipu_client::{AccessChange, Admin, Quota};
+use quipu_client::{AccessChange, Admin, Enforcement, Quota};
 
 use crate::args::{Global, QuotaTargetArgs, QuotaVerb};
 use crate::exit::Failure;
@@ -101,9 +101,11 @@ async fn note_effects(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
     }
 
     let Ok(caller) = admin.who_am_i().await else { return };
-    match caller.enforcement.as_str() {
-        "off" => output::note("note: quotas are not enforced, because auth.client is off"),
-        "accept" => output::note("note: clients without credentials have no quota"),
-        _ => {}
+    match caller.enforcement {
+        Enforcement::Off => {
+            output::note("note: quotas are not enforced, because auth.client is off")
+        }
+        Enforcement::Accept => output::note("note: clients without credentials have no quota"),
+        Enforcement::Require => {}
     }
 }

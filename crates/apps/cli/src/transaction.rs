@@ -66,7 +66,7 @@ pub(crate) async fn note_delays(admin: &Admin, topics: &[&str], groups: &[&str])
                 "transaction {} is still {} after {}, and delays the readers of {}: see `quipu \
                  transaction list`",
                 escaped(&transaction.id),
-                transaction.state,
+                transaction.state(),
                 duration(transaction.age_ms),
                 delayed.join(", ")
             ));
@@ -110,11 +110,11 @@ fn format_partitions(topic: &TransactionTopic) -> String {
 }
 
 fn row(transaction: &Transaction) -> Vec<String> {
-    let Transaction { id, state, age_ms, timeout_ms, topics, groups, .. } = transaction;
+    let Transaction { id, age_ms, timeout_ms, topics, groups, .. } = transaction;
     let joined = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
     vec![
         id.clone(),
-        state.clone(),
+        transaction.state().to_string(),
         duration(*age_ms),
         duration((*timeout_ms).into()),
         joined(&Vec::from_iter(topics.iter().map(format_partitions))),

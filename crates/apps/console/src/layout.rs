@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use maud::{DOCTYPE, Markup, html};
-use quipu_client::Identity;
+use quipu_client::{Enforcement, Identity};
 use quipu_gateway::Problem;
 
 use crate::Console;
@@ -97,7 +97,9 @@ pub(crate) fn failure(problem: &Problem) -> Page {
 }
 
 fn lacks_roles(identity: &Identity) -> bool {
-    identity.enforcement == "require" && identity.roles.is_empty() && identity.scopes.is_empty()
+    identity.enforcement == Enforcement::Require
+        && identity.roles.is_empty()
+        && identity.scopes.is_empty()
 }
 
 /// Without this notice, the cluster would look empty.
@@ -151,7 +153,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
                             span { "Log out" }
                         }
                     }
-                } @else if identity.enforcement != "off" {
+                } @else if identity.enforcement != Enforcement::Off {
                     a href="/login" {
                         (icon("user"))
                         span { "Log in" }
@@ -173,7 +175,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
                 div #suggestions {}
             }
             span #stale role="status" {}
-            @if identity.enforcement != "require" {
+            @if identity.enforcement != Enforcement::Require {
                 span
                     data-tip={
                         "auth.client is " (identity.enforcement)

@@ -12,8 +12,8 @@ use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use quipu_client::transport::{CLAIMED_ADDRESS, Channel, Transport};
 use quipu_client::{
-    Client, ClientBuilder, Effect, ErrorCode, Identity, NewRecord, Producer, Receipt, RecordHeader,
-    Secret,
+    Client, ClientBuilder, Effect, Enforcement, ErrorCode, Identity, NewRecord, Producer, Receipt,
+    RecordHeader, Secret,
 };
 use quipu_events::Bus;
 use quipu_insight::decode::Decoder;
@@ -69,7 +69,7 @@ impl Session {
     /// Whether the caller had a permission such as `publish:fees` a few seconds ago. It decides only
     /// what a page offers.
     pub async fn may(&self, permission: &str) -> bool {
-        if self.identity.enforcement != "require" {
+        if self.identity.enforcement != Enforcement::Require {
             return true;
         }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use quipu_client::framework::leaders;
-use quipu_client::queue::{Queue, QueueDescription, QueueEntry, QueuePartition, Queues};
+use quipu_client::queue::{
+    Queue, QueueDescription, QueueEntry, QueueEntryState, QueuePartition, Queues,
+};
 use quipu_client::{Client, Record, Result, Start, TimestampMs};
 use quipu_types::named;
 use quipu_types::queue::QueueSettings;
@@ -72,7 +74,7 @@ pub struct Figures {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
     pub offset: u64,
-    pub state: String,
+    pub state: QueueEntryState,
     /// The end of its lock, delay or pause.
     pub until: Option<String>,
     pub deliveries: u32,
@@ -166,10 +168,12 @@ impl From<QueuePartition> for Partition {
 
 impl From<QueueEntry> for Entry {
     fn from(entry: QueueEntry) -> Self {
-        let QueueEntry { offset, state, visible_at_ms, deliveries, is_exhausted, holder } = entry;
-        let until = match state.as_str() {
-            "ready" | "blocked" => None,
-            _ => Some(document::time(TimestampMs::new(visible_at_ms))),
+        let state = entry.state();
+        let QueueEntry { offset, visible_at_ms, deliveries, is_exhausted, holder, .. } = entry;
+        let until = if matches!(state, QueueEntryState::Ready | QueueEntryState::Blocked) {
+            None
+        } else {
+            Some(document::time(TimestampMs::new(visible_at_ms)))
         };
         Self { offset, state, until, deliveries, is_exhausted, holder }
     }

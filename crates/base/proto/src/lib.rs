@@ -2,8 +2,9 @@
 //!
 //! - Each request implements [`Rpc`], from the option `op` of its method. From it, the client and
 //!   the listener learn whether a call may be repeated, and its size class, quota and timeout.
-//! - Results without bytes or enums implement `Serialize`. `quipu-client` returns many of them as
-//!   they are, so their field names and order are those of the CLI's JSON.
+//! - Results implement `Serialize`, unless they have bytes or an enum that `build.rs` omits.
+//!   `quipu-client` returns many of them as they are, so their field names and order are those of
+//!   the CLI's JSON.
 //! - `bytes` fields are [`bytes::Bytes`]: decoding a request does not copy its records.
 //! - [`DESCRIPTORS`] feeds gRPC reflection.
 
@@ -20,6 +21,7 @@
 
 mod announcement;
 mod codec;
+mod enums;
 mod health;
 mod methods;
 mod queue;

@@ -42,6 +42,21 @@ pub fn check_name(name: &str) -> Result<(), QueueError> {
     if is_valid { Ok(()) } else { Err(QueueError::Name { queue: format!("{name:.64}") }) }
 }
 
+/// What an unsettled record waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryState {
+    /// A receiver.
+    Ready,
+    /// A verdict.
+    Locked,
+    /// Its due time.
+    Delayed,
+    /// The end of a pause.
+    Retrying,
+    /// An earlier record of its key.
+    Blocked,
+}
+
 /// What the holder of a lock does with its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use serde::Serialize;
 use zeroize::Zeroizing;
 
 /// The state of a security feature. `Accept` is the step between the other two, so that a running
 /// cluster can be secured by two rolling restarts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Enforcement {
     /// The feature is not used.
     #[default]

@@ -26,7 +26,7 @@ pub enum OnMembers {
 pub(crate) fn summary(name: &GroupName, group: &Group) -> GroupSummary {
     GroupSummary {
         name: name.clone(),
-        state: group.state().name(),
+        state: group.state(),
         phase: group.state().into(),
         protocol_type: consumer::PROTOCOL_TYPE.to_owned(),
         members: group.members().count(),
@@ -39,7 +39,7 @@ pub(crate) fn summary(name: &GroupName, group: &Group) -> GroupSummary {
 fn classic_summary(name: &GroupName, group: &classic::Group) -> GroupSummary {
     GroupSummary {
         name: name.clone(),
-        state: GroupState::from(group.phase()).name(),
+        state: GroupState::from(group.phase()),
         phase: group.phase(),
         protocol_type: group.protocol_type().to_owned(),
         members: group.member_count(),

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use quipu_group_state::classic::Phase;
-use quipu_group_state::{GroupName, MemberId};
+use quipu_group_state::{GroupName, GroupState, MemberId};
 use quipu_types::{NodeId, Offset, PartitionId, TimestampMs, TopicName};
 
 /// The summary of a group, as shown in listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSummary {
     pub name: GroupName,
-    /// "empty", "stable" or "reconciling".
-    pub state: &'static str,
+    pub state: GroupState,
     /// Its state in the terms of the classic protocol.
     pub phase: Phase,
     /// The kind of group. It is `consumer` unless classic members chose another.

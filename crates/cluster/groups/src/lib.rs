@@ -45,5 +45,5 @@ pub use measured::{MeasuredGroup, MeasuredGroups, MeasuredLag};
 pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};
 pub use meter::describe as describe_metrics;
 pub use offsets::{BeyondEnd, CommitCommand, CommitPosition, Positions, StoredOffset};
-pub use quipu_group_state::{Assignment, Assignor, Refusal};
+pub use quipu_group_state::{Assignment, Assignor, GroupState, Refusal};
 pub use subscription::TopicSelection;

@@ -26,4 +26,5 @@ pub use admission::{Admission, delivers, due, size};
 pub use command::{Admitted, Command, Delivery, Reply, Rules, Settlement, Undecodable};
 pub use queue::Queue;
 pub use queues::{Queues, STATE_BYTES_MAX};
-pub use view::{EntryState, EntryView, Summary};
+pub use quipu_types::queue::EntryState;
+pub use view::{EntryView, Summary};

@@ -1,39 +1,11 @@
 //! What operators see of a queue.
 
-use quipu_types::queue::QueueId;
+use quipu_types::queue::{EntryState, QueueId};
 use quipu_types::{Offset, TimestampMs};
 
 use crate::entry::Phase;
 use crate::queue::Queue;
 use crate::queues::Queues;
-
-/// What an entry waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EntryState {
-    /// A receiver.
-    Ready,
-    /// A verdict.
-    Locked,
-    /// Its due time.
-    Delayed,
-    /// The end of a pause.
-    Retrying,
-    /// An earlier record of its key.
-    Blocked,
-}
-
-impl EntryState {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Ready => "ready",
-            Self::Locked => "locked",
-            Self::Delayed => "delayed",
-            Self::Retrying => "retrying",
-            Self::Blocked => "blocked",
-        }
-    }
-}
 
 /// An entry at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -69,17 +69,6 @@ pub enum GroupState {
     Reconciling,
 }
 
-impl GroupState {
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Empty => "empty",
-            Self::Stable => "stable",
-            Self::Reconciling => "reconciling",
-        }
-    }
-}
-
 impl Group {
     /// Creates a group. Its epochs continue from `floor`, the highest epoch of any deleted group of
     /// the shard.

@@ -96,11 +96,12 @@ pub use error::{
 pub use metrics::describe as describe_metrics;
 pub use position::{End, InvalidPosition, Start};
 pub use producer::{Delivery, PipeOutput, Producer, ProducerBuilder, TryEnqueueError};
+pub use quipu_proto::v1::{GroupState, NodeState, ReplicaRole, TransactionState};
 pub use quipu_types::health;
 pub use quipu_types::partition_for_key;
 pub use quipu_types::record::{Codec, RecordHeader};
 pub use quipu_types::{
-    Acks, Effect, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,
+    Acks, Effect, Enforcement, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,
 };
 pub use reader::{OutOfRange, Reader, ReaderBuilder};
 pub use record::{NewRecord, Receipt, Record, TopicPartition};

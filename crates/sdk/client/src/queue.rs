@@ -32,7 +32,7 @@ pub use calls::Queues;
 pub use describe::QueueDescription;
 pub use locking::Locked;
 pub use publishing::{Due, Ticket};
-pub use quipu_proto::v1::{Queue, QueueEntry, QueuePartition};
+pub use quipu_proto::v1::{Queue, QueueEntry, QueueEntryState, QueuePartition};
 pub use quipu_types::queue::{DUE_HEADER, Handling, Order, QueueSettings, SettleOutcome, Verdict};
 pub use receiver::Receiver;
 pub use settle::{Receipt, Settlement};

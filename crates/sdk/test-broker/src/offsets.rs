@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_client::framework::wall;
 use quipu_group_state::{
-    Command, Committer, Group, GroupEpoch, GroupName, Member, NewOffset, Outcome,
+    Command, Committer, Group, GroupEpoch, GroupName, GroupState, Member, NewOffset, Outcome,
 };
 use quipu_proto::v1;
 use quipu_types::{ErrorCode, LeaderEpoch, Offset, PartitionId, TimestampMs, dead_letters, limits};
@@ -205,9 +205,14 @@ pub(crate) fn describe(
 
 fn summary(name: &GroupName, group: &Group) -> v1::GroupSummary {
     let count = |found: usize| u32::try_from(found).unwrap_or(u32::MAX);
+    let state = match group.state() {
+        GroupState::Empty => v1::GroupState::Empty,
+        GroupState::Stable => v1::GroupState::Stable,
+        GroupState::Reconciling => v1::GroupState::Reconciling,
+    };
     v1::GroupSummary {
         group: name.to_string(),
-        state: group.state().name().to_owned(),
+        state: state.into(),
         members: count(group.members().count()),
         epoch: group.epoch().get(),
         positions: count(group.offsets().count()),

@@ -168,7 +168,7 @@ fn describe_partition(
     let oldest =
         partition.queues.get(id)?.entries(now).take(entries_max).map(|entry| v1::QueueEntry {
             offset: entry.offset.get(),
-            state: entry.state.name().to_owned(),
+            state: v1::QueueEntryState::encode(entry.state),
             visible_at_ms: entry.visible_at.get(),
             deliveries: entry.deliveries,
             is_exhausted: entry.is_exhausted,

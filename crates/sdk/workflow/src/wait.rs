@@ -3,7 +3,7 @@
 use std::fmt;
 
 use futures::future::join_all;
-use quipu_client::queue::{Handling, QueueDescription};
+use quipu_client::queue::{Handling, QueueDescription, QueueEntryState};
 use quipu_client::{Record, Result, TimestampMs};
 use serde::Serialize;
 
@@ -171,8 +171,8 @@ fn explain_unsettled(
     let is_admitted = task.offset < partition.cursor;
     // Only the oldest entries are listed, but the counts can leave a single possibility.
     let entry = partition.oldest.iter().find(|it| it.offset == task.offset);
-    let has_state = |state: &str, count_in_other_states: u64| match entry {
-        Some(entry) => entry.state == state,
+    let has_state = |state: QueueEntryState, count_in_other_states: u64| match entry {
+        Some(entry) => entry.state() == state,
         None => is_admitted && count_in_other_states == 0,
     };
 
@@ -180,14 +180,14 @@ fn explain_unsettled(
     let locked = queue.sum(|it| it.locked);
     let waiting = queue.sum(|it| it.ready + it.retrying);
 
-    Some(if has_state("locked", partition.ready + partition.retrying) {
+    Some(if has_state(QueueEntryState::Locked, partition.ready + partition.retrying) {
         let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
         let text = format!(
             "{holder} is running {action}; if that worker has stopped, the task is delivered again \
              when its lock expires"
         );
         (WaitReason::Locked, text)
-    } else if has_state("retrying", partition.ready + partition.locked) {
+    } else if has_state(QueueEntryState::Retrying, partition.ready + partition.locked) {
         (WaitReason::Deferred, format!("a worker has deferred {action}: see its log"))
     } else if partition.is_full && !is_admitted {
         let name = &queue.queue.name;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{ClusterDescription, ErrorCode, NewTopic, NodeChange, NodeId};
+use quipu_client::{ClusterDescription, ErrorCode, NewTopic, NodeChange, NodeId, NodeState};
 use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use crate::cli::operator::{Ended, Operator};
@@ -34,7 +34,7 @@ fn leads_shared(cluster: &ClusterDescription, node: u64) -> bool {
     led.filter(|shard| shard.replicas.len() > 1).count() > 0
 }
 
-fn state(cluster: &ClusterDescription, node: u64) -> Option<&'static str> {
+fn state(cluster: &ClusterDescription, node: u64) -> Option<NodeState> {
     cluster.nodes.iter().find(|known| known.node_id == node).map(|known| known.state)
 }
 
@@ -85,7 +85,7 @@ async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_star
         rig.goes_on().await?;
         restart(&mut rig, node).await?;
         rig.finds("the node to lead again", |cluster| {
-            ensure!(state(&cluster, node) == Some("active"), "{:?}", cluster.nodes);
+            ensure!(state(&cluster, node) == Some(NodeState::Active), "{:?}", cluster.nodes);
             ensure!(leads_shared(&cluster, node), "{:?}", cluster.shards);
             Ok(())
         })
@@ -97,7 +97,7 @@ async fn every_node_is_drained_by_its_own_machine_and_leads_again_after_its_star
     drain(&mut rig.cluster, 2, &HOOK).await?.good()?;
     restart(&mut rig, 2).await?;
     let cluster = rig.admin().describe_cluster().await?;
-    ensure!(state(&cluster, 2) == Some("drained"), "{:?}", cluster.nodes);
+    ensure!(state(&cluster, 2) == Some(NodeState::Drained), "{:?}", cluster.nodes);
     rig.admin().change_node(NodeId::new(2), NodeChange::Activate).await?;
     rig.end().await
 }
@@ -159,7 +159,7 @@ async fn the_only_node_has_no_other_node_to_hand_over_to() -> Result<()> {
     let ended = drain(&mut cluster, 1, &HOOK).await?.good()?;
     ensure!(ended.stderr.contains("node 1 is the only one"), "{ended:?}");
     let seen = cluster.client().await?.admin().describe_cluster().await?;
-    ensure!(state(&seen, 1) == Some("active"), "{:?}", seen.nodes);
+    ensure!(state(&seen, 1) == Some(NodeState::Active), "{:?}", seen.nodes);
     // The settings are those of a different node than the one that responds at this address.
     let ended = drain_as(cluster.node(1).client_address(), Some("2"), &HOOK).await?.good()?;
     ensure!(ended.stderr.contains("node 2 is not registered"), "{ended:?}");

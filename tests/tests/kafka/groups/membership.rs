@@ -1,6 +1,7 @@
 //! Rebalances, sessions and invalid requests.
 
 use anyhow::{Result, ensure};
+use quipu_client::GroupState;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{FindCoordinatorRequest, JoinGroupRequest};
 use quipu_testkit::until;
@@ -14,7 +15,7 @@ async fn a_member_takes_over_from_one_that_disconnected() -> Result<()> {
     let is_rebalancing = || {
         until("a rebalance", WAIT, async || {
             let group = client.admin().describe_group(GROUP).await?;
-            ensure!(group.summary.state == "reconciling", "{group:?}");
+            ensure!(group.summary.state() == GroupState::Reconciling, "{group:?}");
             Ok(())
         })
     };

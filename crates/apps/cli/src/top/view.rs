@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quipu_client::health::sentences;
-use quipu_client::{GroupDescription, NodeDescription};
+use quipu_client::{GroupDescription, NodeDescription, NodeState};
 use quipu_insight::queues::Status;
 use serde::Serialize;
 
@@ -218,9 +218,10 @@ impl NodeRow {
             node_id: id,
             address: node.address.clone(),
             is_alive: node.is_alive,
-            state: match node.state {
-                "active" => liveness.to_owned(),
-                other => format!("{liveness}, {other}"),
+            state: if node.state == NodeState::Active {
+                liveness.to_owned()
+            } else {
+                format!("{liveness}, {}", node.state)
             },
             leads: shards().filter(|shard| shard.leader == Some(id)).count(),
             replicas: shards().filter(|shard| shard.replicas.contains(&id)).count(),
@@ -266,7 +267,7 @@ impl GroupRow {
 
         Self {
             group: now.summary.group.clone(),
-            state: now.summary.state.clone(),
+            state: now.summary.state().to_string(),
             members: now.summary.members,
             lag,
             lag_ms: now

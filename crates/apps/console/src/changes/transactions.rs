@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use maud::html;
+use quipu_client::TransactionState;
 use quipu_gateway::{Problem, Result};
 
 use super::{Change, Outcome, hidden};
@@ -14,7 +15,8 @@ pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
     let id = &viewer.name;
     let act = async |is_confirmed: bool| {
         let transactions = viewer.admin.list_transactions().await?;
-        let open = transactions.iter().find(|it| it.id == *id && it.state == "open");
+        let open =
+            transactions.iter().find(|it| it.id == *id && it.state() == TransactionState::Open);
         let transaction_key = open.map(|it| format!("{} {}", it.producer_id, it.number));
 
         if is_confirmed {

@@ -1,7 +1,7 @@
 //! The nodes, the shards that they hold, and the moves in progress.
 
 use maud::{Markup, html};
-use quipu_client::{ClusterDescription, NodeDescription, ShardDescription};
+use quipu_client::{ClusterDescription, NodeDescription, NodeState, ShardDescription};
 use quipu_gateway::Result;
 use quipu_types::ShardId;
 
@@ -120,7 +120,7 @@ fn node_cells(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Marku
 
     let state = if !node.is_alive {
         Tone::Broken.status("Down")
-    } else if node.state == "active" {
+    } else if node.state == NodeState::Active {
         Tone::Good.status("Up")
     } else {
         Tone::Note.status(format!("Up, {}", node.state))

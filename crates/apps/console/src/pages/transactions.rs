@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use quipu_client::{GroupPartition, Transaction};
+use quipu_client::{GroupPartition, Transaction, TransactionState};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::doctor::transactions::sample;
@@ -27,7 +27,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         let abort = Url::new("/transactions").join(&transaction.id).join("abort");
         let needs = [format!("reset:{}", transaction.id)];
         let button = html! {
-            @if transaction.state == "open" {
+            @if transaction.state() == TransactionState::Open {
                 (viewer.button("Abort", Style::Quiet, &abort, &needs).await)
             }
         };
@@ -35,7 +35,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         let timeout = shown::age(transaction.timeout_ms.into());
         rows.push(row![
             transaction.id,
-            transaction.state,
+            transaction.state(),
             age,
             timeout,
             participants(transaction),
@@ -101,7 +101,7 @@ pub(super) async fn as_cause(viewer: &Viewer, partition: &GroupPartition) -> Opt
     Some(html! {
         strong {
             "The transaction " (shown::link(&Url::new("/transactions"), &oldest.id)) " is still "
-            (oldest.state) " after " (shown::age(oldest.age_ms))
+            (oldest.state()) " after " (shown::age(oldest.age_ms))
         }
         p.muted {
             "Until it ends, consumers receive nothing after its first record in "

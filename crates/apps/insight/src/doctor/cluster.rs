@@ -189,7 +189,7 @@ mod tests {
         let mut views = samples::views(3);
         samples::kill(&mut views, 3);
         samples::all(&mut views, |cluster| {
-            cluster.nodes[1].state = "drained";
+            cluster.nodes[1].state = quipu_client::NodeState::Drained;
             cluster.problems = vec![Problem::NodeDown {
                 node: NodeId::new(3),
                 address: "host-3:9292".to_owned(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{NodeDescription, TimestampMs};
+use quipu_client::{NodeDescription, NodeState, TimestampMs};
 use quipu_types::named;
 
 use super::builds::Builds;
@@ -119,15 +119,15 @@ fn isolated(views: &Views) -> Vec<Finding> {
 fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<Finding> {
     let id = node.node_id;
     match node.state {
-        "drained" => Some(drained(views, node, now_ms)),
-        "decommissioning" => Some(Finding::predicate(
+        NodeState::Drained => Some(drained(views, node, now_ms)),
+        NodeState::Decommissioning => Some(Finding::predicate(
             Severity::Note,
             "node-leaves",
             Place::Node(id),
             "is moving its replicas to other nodes and will then be removed",
             format!("to keep it after all: quipu node undrain {id}"),
         )),
-        _ => None,
+        NodeState::Active => None,
     }
 }
 
@@ -331,7 +331,7 @@ mod tests {
     fn a_drain_is_a_warning_while_the_node_runs() {
         let mut views = samples::views(3);
         samples::all(&mut views, |cluster| {
-            cluster.nodes[2].state = "drained";
+            cluster.nodes[2].state = NodeState::Drained;
             cluster.nodes[2].drained_until_ms = Some(5_000);
         });
         let found = only(&views);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quipu_client::NodeState;
+
 use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 
@@ -9,7 +11,7 @@ use super::views::Views;
 pub(super) fn findings(views: &Views) -> Vec<Finding> {
     let Some(cluster) = views.best() else { return Vec::new() };
     let mut racks: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for node in cluster.nodes.iter().filter(|node| node.state != "decommissioning") {
+    for node in cluster.nodes.iter().filter(|node| node.state != NodeState::Decommissioning) {
         racks.entry(node.rack.as_str()).or_default().push(node.node_id);
     }
 

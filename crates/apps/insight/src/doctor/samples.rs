@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_client::{ClusterDescription, NodeDescription, ShardDescription};
+use quipu_client::{ClusterDescription, NodeDescription, NodeState, ShardDescription};
 
 use super::views::{View, Views};
 
@@ -18,7 +18,7 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         version: "0.1.0".to_owned(),
         level_min: 1,
         level_max: 1,
-        state: "active",
+        state: NodeState::Active,
         drained_until_ms: None,
         drained_until_restart: false,
     };

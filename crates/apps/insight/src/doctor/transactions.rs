@@ -1,7 +1,7 @@
 //! Finds transactions that have been unfinished for long. Readers wait at their first records.
 
 use quipu_client::framework::leaders::NODE_WAIT;
-use quipu_client::{Admin, Transaction};
+use quipu_client::{Admin, Transaction, TransactionState};
 
 use super::finding::{Finding, Place, Severity};
 use super::groups::STUCK_AFTER_MS;
@@ -24,7 +24,7 @@ pub(super) fn finding(transaction: &Transaction) -> Option<Finding> {
         return None;
     }
 
-    let advice = if transaction.state == "open" {
+    let advice = if transaction.state() == TransactionState::Open {
         format!(
             "readers of its partitions wait until it ends, or times out after {}. Restart its \
              producer if that has died. To discard its records, which a Flink job does not write \
@@ -38,7 +38,7 @@ pub(super) fn finding(transaction: &Transaction) -> Option<Finding> {
             .to_owned()
     };
 
-    let what = format!("is still {} after {}", transaction.state, duration(transaction.age_ms));
+    let what = format!("is still {} after {}", transaction.state(), duration(transaction.age_ms));
     let place = Place::Transaction(transaction.id.clone());
     let severity =
         if transaction.age_ms >= AGE_MS_MAX { Severity::Warning } else { Severity::Note };
@@ -51,16 +51,20 @@ mod tests {
 
     #[test]
     fn an_old_transaction_is_a_finding_and_only_an_open_one_can_be_aborted() {
-        let advice = |state: &str, age_ms| {
+        let advice = |state: TransactionState, age_ms| {
             let it =
                 Transaction { id: "a b".into(), state: state.into(), age_ms, ..<_>::default() };
             finding(&it).map(|it| it.advice)
         };
-        assert_eq!(advice("open", STUCK_AFTER_MS - 1), None);
+        assert_eq!(advice(TransactionState::Open, STUCK_AFTER_MS - 1), None);
         let severity = |age_ms| Some(finding(&Transaction { age_ms, ..<_>::default() })?.severity);
         let severities = [AGE_MS_MAX - 1, AGE_MS_MAX].map(severity);
         assert_eq!(severities, [Severity::Note, Severity::Warning].map(Some));
-        assert!(advice("open", AGE_MS_MAX).unwrap().ends_with("quipu transaction abort 'a b'"));
-        assert!(!advice("committing", AGE_MS_MAX).unwrap().contains("abort"));
+        assert!(
+            advice(TransactionState::Open, AGE_MS_MAX)
+                .unwrap()
+                .ends_with("quipu transaction abort 'a b'")
+        );
+        assert!(!advice(TransactionState::Committing, AGE_MS_MAX).unwrap().contains("abort"));
     }
 }

@@ -3,7 +3,7 @@
 use std::task::Poll;
 use std::time::Duration;
 
-use quipu_client::{Client, NewRecord, Pipe, StepError};
+use quipu_client::{Client, NewRecord, Pipe, StepError, TransactionState};
 use quipu_events::{Bus, Event, Meta, Nack, Service, Stopping, add_envelope};
 use tokio::time::{sleep, timeout};
 
@@ -93,7 +93,10 @@ async fn stall_while_open<T>(client: &Client, step: impl Future<Output = T>) -> 
     loop {
         sleep(Duration::from_millis(50)).await;
         let unfinished = client.admin().list_transactions().await?;
-        if unfinished.iter().any(|it| it.id == TRANSACTIONAL_ID && it.state == "open") {
+        if unfinished
+            .iter()
+            .any(|it| it.id == TRANSACTIONAL_ID && it.state() == TransactionState::Open)
+        {
             sleep(TRANSACTION_STALL).await;
             return Ok(step.await);
         }

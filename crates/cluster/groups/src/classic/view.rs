@@ -37,7 +37,7 @@ impl ClassicView {
         let Self { group, members } = self;
         let unchanged_ms = i64::try_from(group.unchanged_for.as_millis()).unwrap_or(i64::MAX);
         let summary = GroupSummary {
-            state: GroupState::from(group.phase).name(),
+            state: GroupState::from(group.phase),
             phase: group.phase,
             protocol_type: group.protocol_type,
             members: members.len(),

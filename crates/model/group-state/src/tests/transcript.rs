@@ -237,7 +237,8 @@ impl Stage {
         let Some(group) = self.groups.group(&group()) else {
             return answers.push_str("no group\n");
         };
-        let (state, epoch) = (group.state().name(), group.epoch());
+        let state = format!("{:?}", group.state()).to_lowercase();
+        let epoch = group.epoch();
         writeln!(answers, "{state} at epoch {epoch}: {:?}", group.last_change()).unwrap();
         for member in group.members() {
             let found = group.assignment(member.id()).unwrap();

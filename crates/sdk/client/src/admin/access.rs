@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::{NodeId, Secret};
+use quipu_types::{Enforcement, NodeId, Secret};
 use serde::Serialize;
 
 use super::{
@@ -24,8 +24,8 @@ pub struct Identity {
     pub expires_ms: Option<i64>,
     /// Its roles.
     pub roles: Vec<String>,
-    /// The node's `auth.client`: `off`, `accept` or `require`.
-    pub enforcement: String,
+    /// The node's `auth.client`.
+    pub enforcement: Enforcement,
     /// The user groups in its JWT, with the issuer's prefix.
     pub groups: Vec<String>,
     /// The tenant in its JWT.
@@ -123,12 +123,14 @@ impl Admin {
     /// `UNAUTHENTICATED`, `CREDENTIAL_EXPIRED`.
     pub async fn who_am_i(&self) -> Result<Identity> {
         let response = self.shared.call("identify the client", v1::WhoAmIRequest {}).await?;
+        let enforcement = v1::Enforcement::decode(response.enforcement)
+            .ok_or_else(|| Error::invalid("the response has an unknown value of auth.client"))?;
         Ok(Identity {
             principal: response.principal,
             credential: response.credential,
             expires_ms: response.expires_ms,
             roles: response.roles,
-            enforcement: response.enforcement,
+            enforcement,
             groups: response.groups,
             tenant: non_empty(response.tenant),
             scopes: response.scopes,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_proto::v1;
+use quipu_proto::v1::{self, NodeState, ReplicaRole};
 use quipu_types::TopicId;
 use quipu_types::health::{NodeWarning, Problem, sentences};
 use serde::{Serialize, Serializer};
@@ -123,8 +123,8 @@ pub struct NodeDescription {
     pub level_min: u32,
     /// The newest format level that it reads and writes.
     pub level_max: u32,
-    /// Its state: `active`, `drained` or `decommissioning`.
-    pub state: &'static str,
+    /// Whether it is active, drained or being removed.
+    pub state: NodeState,
     /// Until when it is drained, milliseconds since 1970.
     pub drained_until_ms: Option<u64>,
     /// Whether the drain ends earlier if the node restarts.
@@ -164,8 +164,8 @@ pub struct ReplicaDescription {
     pub node_id: u64,
     /// The shard that hosts the partition.
     pub shard: u32,
-    /// `leader`, `follower`, `learner`, `candidate`, `stopped`.
-    pub role: String,
+    /// Its role in the shard's Raft group.
+    pub role: ReplicaRole,
     /// First offset. `None` while the partition is not open on that node.
     pub log_start: Option<u64>,
     /// Next offset to be assigned.
@@ -184,18 +184,10 @@ pub struct ReplicaDescription {
 
 impl ReplicaDescription {
     pub(crate) fn from_proto(replica: v1::DescribeReplicaResponse) -> Self {
-        let role = match replica.role() {
-            v1::ReplicaRole::Unspecified => "unknown",
-            v1::ReplicaRole::Leader => "leader",
-            v1::ReplicaRole::Follower => "follower",
-            v1::ReplicaRole::Learner => "learner",
-            v1::ReplicaRole::Candidate => "candidate",
-            v1::ReplicaRole::Stopped => "stopped",
-        };
         Self {
             node_id: replica.node_id,
             shard: replica.shard,
-            role: role.to_owned(),
+            role: replica.role(),
             log_start: replica.log_start,
             high_watermark: replica.high_watermark,
             size_bytes: replica.size_bytes,
@@ -276,13 +268,8 @@ impl ClusterDescription {
 }
 
 fn node_from_proto(node: v1::Node) -> NodeDescription {
-    let state = match node.state() {
-        v1::NodeState::Active => "active",
-        v1::NodeState::Drained => "drained",
-        v1::NodeState::Decommissioning => "decommissioning",
-    };
     NodeDescription {
-        state,
+        state: node.state(),
         drained_until_ms: (node.drained_until_ms > 0).then_some(node.drained_until_ms),
         drained_until_restart: node.drained_until_restart,
         node_id: node.node_id,

@@ -260,7 +260,7 @@ impl v1::groups_server::Groups for Node {
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         let summary = v1::GroupSummary {
             group: format!("group-{}", self.id),
-            state: "empty".to_owned(),
+            state: v1::GroupState::Empty.into(),
             ..Default::default()
         };
         let groups = vec![summary];

@@ -168,7 +168,7 @@ impl<'a> Readers<'a> {
             self.is_enforced = Some(match self.dead_letters.client.admin().who_am_i().await {
                 // The server has no access control.
                 Err(error) if error.code() == Some(ErrorCode::LevelUnsupported) => false,
-                identity => identity?.enforcement == Enforcement::Require.to_string(),
+                identity => identity?.enforcement == Enforcement::Require,
             });
         }
 

@@ -28,7 +28,7 @@ async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIRespons
         credential: identity.credential.to_string(),
         expires_ms: identity.expires_ms,
         roles: identity.roles,
-        enforcement: identity.enforcement.to_string(),
+        enforcement: v1::Enforcement::encode(identity.enforcement),
         groups: to_strings(&identity.claims.groups),
         tenant: identity.claims.tenant.as_deref().unwrap_or_default().to_owned(),
         scopes: to_strings(&identity.scopes),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_broker::OperationError;
 use quipu_groups::{
     CommitCommand, CommitPosition, DescribedGroup, DescribedMember, DescribedPartition, GroupError,
-    GroupSummary, Refusal as GroupRefusal, StoredOffset,
+    GroupState, GroupSummary, Refusal as GroupRefusal, StoredOffset,
 };
 use quipu_proto::v1;
 use quipu_types::{LeaderEpoch, PartitionId, TopicId, TopicName, limits};
@@ -110,9 +110,14 @@ async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGr
 
 fn encode_summary(summary: &GroupSummary) -> v1::GroupSummary {
     let count = |items: usize| u32::try_from(items).unwrap_or(u32::MAX);
+    let state = match summary.state {
+        GroupState::Empty => v1::GroupState::Empty,
+        GroupState::Stable => v1::GroupState::Stable,
+        GroupState::Reconciling => v1::GroupState::Reconciling,
+    };
     v1::GroupSummary {
         group: summary.name.as_str().to_owned(),
-        state: summary.state.to_owned(),
+        state: state.into(),
         members: count(summary.members),
         epoch: summary.epoch,
         positions: count(summary.positions),

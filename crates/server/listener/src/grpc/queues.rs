@@ -216,7 +216,7 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         description;
     let oldest = oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
         offset: entry.offset.get(),
-        state: entry.state.name().to_owned(),
+        state: v1::QueueEntryState::encode(entry.state),
         visible_at_ms: entry.visible_at.get(),
         deliveries: entry.deliveries,
         is_exhausted: entry.is_exhausted,

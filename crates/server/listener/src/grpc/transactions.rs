@@ -83,9 +83,9 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
     for (id, row) in ids {
         let Some(latest) = row.latest else { continue };
         let state = match latest.state {
-            TransactionState::Open => "open",
-            TransactionState::Ending(TransactionResult::Commit) => "committing",
-            TransactionState::Ending(TransactionResult::Abort) => "aborting",
+            TransactionState::Open => v1::TransactionState::Open,
+            TransactionState::Ending(TransactionResult::Commit) => v1::TransactionState::Committing,
+            TransactionState::Ending(TransactionResult::Abort) => v1::TransactionState::Aborting,
             TransactionState::Ended(_) => continue,
         };
 
@@ -94,7 +94,7 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
             .map(|entry| v1::TransactionTopic { topic: entry.topic, partitions: entry.partitions });
         transactions.push(v1::TransactionSummary {
             id: id.as_str().to_owned(),
-            state: state.to_owned(),
+            state: state.into(),
             began_at_ms: latest.began_at.get(),
             age_ms: u64::try_from(now_ms.saturating_sub(latest.began_at.get())).unwrap_or(0),
             timeout_ms: row.timeout_ms,

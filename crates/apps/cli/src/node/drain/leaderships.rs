@@ -1,6 +1,6 @@
 //! The shards that a node leads, and whether another node could lead them instead.
 
-use quipu_client::{ClusterDescription, ShardDescription};
+use quipu_client::{ClusterDescription, NodeState, ShardDescription};
 use quipu_types::health::Problem;
 use quipu_types::{NodeId, named};
 
@@ -71,7 +71,7 @@ fn may_lead(cluster: &ClusterDescription, node: u64) -> bool {
         .nodes
         .iter()
         .find(|known| known.node_id == node)
-        .is_some_and(|known| known.is_alive && known.state == "active")
+        .is_some_and(|known| known.is_alive && known.state == NodeState::Active)
 }
 
 /// Whether a shard of the node has no leader while enough nodes are alive to elect one.
@@ -116,7 +116,7 @@ mod tests {
             ["skipped: shard 1, with one replica; no other node can lead it"]
         );
         cluster.nodes[1].is_alive = false;
-        cluster.nodes[2].state = "drained";
+        cluster.nodes[2].state = NodeState::Drained;
         let left = RemainingLeaderships::of(&cluster, 1);
         assert_eq!((&left.pending[..], &left.staying[..]), (&[][..], &[0][..]));
         cluster.shards[0].leader = None;

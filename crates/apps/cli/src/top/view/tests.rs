@@ -1,7 +1,9 @@
 use std::time::Duration;
 
 use quipu_client::health::Problem;
-use quipu_client::{ClusterDescription, Group, GroupPartition, ShardDescription, Traffic};
+use quipu_client::{
+    ClusterDescription, Group, GroupPartition, GroupState, ShardDescription, Traffic,
+};
 use quipu_types::NodeId;
 use tokio::time::Instant;
 
@@ -16,7 +18,7 @@ fn node(node_id: u64, is_alive: bool) -> NodeDescription {
         version: "0.1.0".to_owned(),
         level_min: 1,
         level_max: 1,
-        state: "active",
+        state: NodeState::Active,
         drained_until_ms: None,
         drained_until_restart: false,
     }
@@ -53,7 +55,7 @@ fn group(committed: u64, end: u64) -> GroupDescription {
     GroupDescription {
         summary: Group {
             group: "sms".to_owned(),
-            state: "stable".to_owned(),
+            state: GroupState::Stable.into(),
             members: 1,
             epoch: 1,
             positions: 1,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use quipu_client::{Consumer, ErrorCode, NewRecord, NewTopic, Start, TopicPartition};
+use quipu_client::{Consumer, ErrorCode, GroupState, NewRecord, NewTopic, Start, TopicPartition};
 use quipu_testkit::until;
 
 use super::{Fixture, WAIT, assert_fails, next, process, value};
@@ -34,7 +34,9 @@ pub(super) async fn a_group_continues_after_its_last_commit(it: &Fixture) -> Res
     until("an empty group with a lag of 2", WAIT, || async {
         let group = admin.describe_group(&it.group).await?;
         let found = Vec::from_iter(group.partitions.iter().map(|p| (p.committed, p.end, p.lag)));
-        ensure!(group.summary.state == "empty" && found == [(Some(1), Some(3), Some(2))]);
+        ensure!(
+            group.summary.state() == GroupState::Empty && found == [(Some(1), Some(3), Some(2))]
+        );
         Ok(())
     })
     .await?;
