@@ -142,7 +142,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
                 }
             }
             div.account {
-                @if identity.credential != "none" {
+                @if !identity.is_anonymous {
                     p {
                         (icon("user"))
                         span.mono { (identity.principal) }

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::http::header::{COOKIE, SET_COOKIE};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use maud::html;
-use quipu_client::{ErrorCode, Secret};
+use quipu_client::{Error, ErrorCode, Secret};
 use quipu_gateway::{Exchange, Logins, Problem, Query, Result};
 
 use crate::oidc::{Attempt, Provider};
@@ -187,7 +187,7 @@ async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
     };
 
     let session = exchange.authenticate(Some(token)).await?;
-    let id = session.identity.credential.strip_prefix("token ");
+    let id = session.identity.token_id.as_deref();
     let tokens = session.client.admin().list_tokens().await?;
     let is_for_browser = tokens.iter().any(|it| Some(it.id.as_str()) == id && it.parent.is_some());
     if is_for_browser { Ok(Secret::new(token)) } else { Err(problem) }
@@ -198,7 +198,10 @@ async fn revoke_token(console: &Console, exchange: &Exchange) -> Result<()> {
     let session = exchange.authenticate(Some(token)).await?;
     exchange.log_out();
 
-    let id = session.identity.credential.trim_start_matches("token ");
+    let Some(id) = &session.identity.token_id else {
+        let why = "the session does not use a browser token".to_owned();
+        return Err(Error::local(ErrorCode::InvalidAccess, why).into());
+    };
     Ok(session.client.admin().revoke_token(id).await?)
 }
 

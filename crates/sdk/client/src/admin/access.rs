@@ -18,8 +18,14 @@ use crate::{Error, Result, refresh};
 pub struct Identity {
     /// Its name.
     pub principal: String,
-    /// `certificate`, `token ID`, `jwt`, `auth.admin-token` or `none`.
+    /// For display: `certificate`, `token ID`, `jwt`, `auth.admin-token` or `none`.
     pub credential: String,
+    /// The id of its credential, if that is an API token or a browser token.
+    #[serde(skip)]
+    pub token_id: Option<String>,
+    /// Whether it was not authenticated.
+    #[serde(skip)]
+    pub is_anonymous: bool,
     /// When the credential expires, in milliseconds since 1970.
     pub expires_ms: Option<i64>,
     /// Its roles.
@@ -128,6 +134,8 @@ impl Admin {
         Ok(Identity {
             principal: response.principal,
             credential: response.credential,
+            token_id: response.token_id,
+            is_anonymous: response.is_anonymous,
             expires_ms: response.expires_ms,
             roles: response.roles,
             enforcement,

@@ -7,7 +7,7 @@ use quipu_access::{
     BUILT_IN_ROLES, Change, Claims, InvalidAccess, Issuer, Permission, Principal, Role, Rule,
     TokenId, TokenRecord,
 };
-use quipu_broker::caller::{AccessChangeError, IssuedToken, NewToken, TestedAccess};
+use quipu_broker::caller::{AccessChangeError, Credential, IssuedToken, NewToken, TestedAccess};
 use quipu_proto::v1;
 use quipu_proto::v1::access_change::Change as Wire;
 
@@ -23,6 +23,8 @@ pub(super) fn register(methods: &mut Methods) {
 
 async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIResponse> {
     let identity = call.caller.identity(call.deadline).await?;
+    let token_id =
+        if let Credential::Token(id) = identity.credential { Some(id.to_string()) } else { None };
     Ok(v1::WhoAmIResponse {
         principal: identity.principal.into(),
         credential: identity.credential.to_string(),
@@ -32,6 +34,8 @@ async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIRespons
         groups: to_strings(&identity.claims.groups),
         tenant: identity.claims.tenant.as_deref().unwrap_or_default().to_owned(),
         scopes: to_strings(&identity.scopes),
+        token_id,
+        is_anonymous: identity.credential == Credential::None,
     })
 }
 
