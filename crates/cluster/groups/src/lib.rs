@@ -42,7 +42,9 @@ pub use description::{DescribedGroup, DescribedMember, DescribedPartition, Group
 pub use error::GroupError;
 pub use live::{LiveGroup, LiveGroups};
 pub use measured::{MeasuredGroup, MeasuredGroups, MeasuredLag};
-pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};
+pub use membership::{
+    Heartbeat, HeartbeatOutcome, Held, JoinCommand, Leaving, Membership, Subscription,
+};
 pub use meter::describe as describe_metrics;
 pub use offsets::{BeyondEnd, CommitCommand, CommitPosition, Positions, StoredOffset};
 pub use quipu_group_state::{Assignment, Assignor, GroupState, Refusal};

@@ -88,6 +88,13 @@ pub struct Heartbeat {
     pub leaving: Option<Leaving>,
 }
 
+/// Whether a member is still in its group after a heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeartbeatOutcome {
+    Stayed,
+    Left,
+}
+
 /// How a member leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leaving {
@@ -222,7 +229,7 @@ impl Coordinator {
             let wanted = Some(command.subscription.wanted);
             let held = Some(command.held);
             let beat = Heartbeat { epoch: command.epoch, wanted, held, leaving: None };
-            membership.beat(beat).await?;
+            membership.handle_heartbeat(beat).await?;
         }
         Ok(membership)
     }
@@ -308,11 +315,14 @@ impl Membership {
         (self.session_timeout / HEARTBEATS_PER_SESSION).min(HEARTBEAT_INTERVAL_MAX)
     }
 
-    /// Handles a heartbeat. Returns false if the member has left.
+    /// Handles a heartbeat.
     ///
     /// # Errors
     /// Any [`GroupError`] ends the stream.
-    pub async fn beat(&mut self, beat: Heartbeat) -> Result<bool, GroupError> {
+    pub async fn handle_heartbeat(
+        &mut self,
+        beat: Heartbeat,
+    ) -> Result<HeartbeatOutcome, GroupError> {
         self.check_leads()?;
         self.wait_for_quorum().await?;
 
@@ -326,7 +336,7 @@ impl Membership {
 
         if let Some(leaving) = beat.leaving {
             self.leave(leaving).await?;
-            return Ok(false);
+            return Ok(HeartbeatOutcome::Left);
         }
 
         if let Some(wanted) = beat.wanted {
@@ -342,7 +352,7 @@ impl Membership {
         // Check for released partitions even if the heartbeat reported no change. A partition may
         // have been revoked before the member ever held it.
         self.confirm_releases(beat.epoch).await?;
-        Ok(true)
+        Ok(HeartbeatOutcome::Stayed)
     }
 
     fn check_leads(&self) -> Result<(), GroupError> {

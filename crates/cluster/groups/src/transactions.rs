@@ -44,6 +44,14 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A number that no transaction has.
 const NO_TRANSACTION: u64 = 0;
 
+/// Which transactional ids are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IdFilter {
+    All,
+    /// The ids whose latest transaction has not ended.
+    Unfinished,
+}
+
 /// A request for the producer id and epoch of a transactional id.
 #[derive(Clone, Debug)]
 pub struct Init {
@@ -237,7 +245,7 @@ impl Coordinator {
     #[must_use]
     pub fn list_transactions(
         &self,
-        unfinished_only: bool,
+        filter: IdFilter,
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
         let mut led_shards = self.node.shards.all();
         led_shards.retain(Shard::is_ready_leader);
@@ -246,7 +254,7 @@ impl Coordinator {
         for shard in &led_shards {
             shard.groups().read(|groups| {
                 for (id, row) in groups.transactions().all() {
-                    if !unfinished_only || row.unfinished().is_some() {
+                    if filter == IdFilter::All || row.unfinished().is_some() {
                         ids.push((id.clone(), row.clone()));
                     }
                 }

@@ -3,7 +3,7 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use super::Admin;
+use super::{Admin, Mode};
 use crate::Result;
 
 /// The result of finalizing a level, or of a preview. Field names are those of the CLI's JSON.
@@ -24,7 +24,7 @@ impl Admin {
     /// `LEVEL_UNSUPPORTED` lists the nodes that do not support the level. Nothing is changed in
     /// that case.
     pub async fn finalize_level(&self, level: Option<u32>) -> Result<FinalizedLevel> {
-        self.level("finalize the format level", level, false).await
+        self.send_finalize("finalize the format level", level, Mode::Apply).await
     }
 
     /// What [`Self::finalize_level`] would do, as far as the responding node knows.
@@ -32,16 +32,17 @@ impl Admin {
     /// # Errors
     /// As [`Self::finalize_level`].
     pub async fn preview_finalize_level(&self, level: Option<u32>) -> Result<FinalizedLevel> {
-        self.level("preview the format level", level, true).await
+        self.send_finalize("preview the format level", level, Mode::Preview).await
     }
 
-    async fn level(
+    async fn send_finalize(
         &self,
         action: &str,
         level: Option<u32>,
-        validate_only: bool,
+        mode: Mode,
     ) -> Result<FinalizedLevel> {
         let level = level.unwrap_or(0);
+        let validate_only = mode == Mode::Preview;
         let request = v1::FinalizeLevelRequest { level, validate_only, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
         Ok(FinalizedLevel { before: response.level_before, level: response.level })

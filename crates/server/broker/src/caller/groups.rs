@@ -10,8 +10,8 @@ use quipu_groups::classic::{
 use quipu_groups::transactions::Sender;
 use quipu_groups::{
     Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
-    GroupSummary, Heartbeat, JoinCommand, Membership, Positions, Refusal, StoredOffset,
-    TopicSelection,
+    GroupSummary, Heartbeat, HeartbeatOutcome, JoinCommand, Membership, Positions, Refusal,
+    StoredOffset, TopicSelection,
 };
 use quipu_runtime::Deadline;
 use quipu_types::{
@@ -484,11 +484,11 @@ impl Caller {
 }
 
 impl Member {
-    /// Handles a heartbeat. Returns false if the member has left.
+    /// Handles a heartbeat.
     ///
     /// # Errors
     /// Any error ends the stream.
-    pub async fn beat(&mut self, mut beat: Heartbeat) -> Result<bool> {
+    pub async fn handle_heartbeat(&mut self, mut beat: Heartbeat) -> Result<HeartbeatOutcome> {
         let version = self.caller.broker().image().version;
         let may_match_others = self.caller.gate.requires_login()
             && !self.wanted.patterns.is_empty()
@@ -499,7 +499,7 @@ impl Member {
             self.wanted = wanted;
             self.limited_at = version;
         }
-        self.membership.beat(beat).await
+        self.membership.handle_heartbeat(beat).await
     }
 
     /// Returns the member's assignment as soon as it changes. Cancel-safe.

@@ -3,7 +3,7 @@
 
 use quipu_access::Action;
 use quipu_groups::classic::ClassicCommit;
-use quipu_groups::transactions::{GroupName, Init, Sender, TransactionalId};
+use quipu_groups::transactions::{GroupName, IdFilter, Init, Sender, TransactionalId};
 use quipu_groups::{CommitCommand, GroupError, Refusal};
 use quipu_partition::OpenTransaction;
 use quipu_runtime::Deadline;
@@ -133,9 +133,9 @@ impl Caller {
     #[must_use]
     pub fn list_transactions(
         &self,
-        unfinished_only: bool,
+        filter: IdFilter,
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
-        let (mut ids, shards) = self.groups().list_transactions(unfinished_only);
+        let (mut ids, shards) = self.groups().list_transactions(filter);
         let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
         ids.retain(|(id, _)| rights.may_see_group(id.as_str()));
 

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use quipu_broker::caller::Member;
 use quipu_connections::ConnectionHandle;
 use quipu_groups::{
-    Assignment, Assignor, GroupError, Heartbeat, Held, JoinCommand, Leaving, Subscription,
-    TopicSelection,
+    Assignment, Assignor, GroupError, Heartbeat, HeartbeatOutcome, Held, JoinCommand, Leaving,
+    Subscription, TopicSelection,
 };
 use quipu_proto::v1;
 use quipu_runtime::OnExit;
@@ -115,9 +115,9 @@ impl MemberStream {
                 }
                 request = self.requests.message() => {
                     let Ok(Some(request)) = request else { return Ok(()) };
-                    let is_member = membership.beat(parse_heartbeat(request)?).await?;
+                    let outcome = membership.handle_heartbeat(parse_heartbeat(request)?).await?;
                     self.send_response(membership, None).await;
-                    if !is_member {
+                    if outcome == HeartbeatOutcome::Left {
                         return Ok(());
                     }
                 }

@@ -1,7 +1,7 @@
 //! `quipu.v1.Transactions`.
 
 use quipu_groups::CommitCommand;
-use quipu_groups::transactions::{Init, Sender, TransactionState};
+use quipu_groups::transactions::{IdFilter, Init, Sender, TransactionState};
 use quipu_proto::v1;
 use quipu_types::transaction::TransactionResult;
 use quipu_types::{ProducerEpoch, ProducerId, ShardId, TopicId, limits};
@@ -73,7 +73,7 @@ async fn end(
 }
 
 async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTransactionsResponse> {
-    let (ids, shards) = call.caller.list_transactions(true);
+    let (ids, shards) = call.caller.list_transactions(IdFilter::Unfinished);
     let now_ms = call.caller.clock().cluster_ms();
     let topic_name = |id: &TopicId| {
         call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_groups::transactions::{TransactionState as State, TransactionalId};
+use quipu_groups::transactions::{IdFilter, TransactionState as State, TransactionalId};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     DescribeProducersPartitionResponse, DescribeProducersRequest, DescribeProducersResponse,
@@ -54,7 +54,7 @@ pub(in crate::kafka) fn list_transactions(
     let producers = BTreeSet::from_iter(request.producer_id_filters);
     let now_ms = call.caller.broker().cluster_time().get();
     let older_than_ms = request.duration_filter;
-    let (mut ids, _) = call.caller.list_transactions(false);
+    let (mut ids, _) = call.caller.list_transactions(IdFilter::All);
     ids.retain(|(_, id)| {
         let is_old_enough = id
             .latest
