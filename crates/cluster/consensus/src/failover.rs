@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
 use quipu_runtime::{OnExit, Rng};
-use quipu_types::{LogIndex, NodeId, ShardId, Term};
+use quipu_types::{NodeId, ShardId, Term};
 use tokio::time::MissedTickBehavior;
 
 use crate::DiskState;
@@ -76,9 +76,9 @@ fn record_lag(consensus: &Consensus) {
     let mut lag_by_node = BTreeMap::<NodeId, u64>::new();
     for group in consensus.groups().iter().filter(|group| group.leadership().is_some()) {
         let log_end = group.positions().last.map_or(0, |id| id.index.get() + 1);
-        for (_, node, matched) in group.replication() {
-            let matched_end = matched.map_or(0, |index: LogIndex| index.get() + 1);
-            let lag = lag_by_node.entry(node).or_default();
+        for member in group.replication() {
+            let matched_end = member.matched.map_or(0, |index| index.get() + 1);
+            let lag = lag_by_node.entry(member.node).or_default();
             *lag = (*lag).max(log_end.saturating_sub(matched_end));
         }
     }

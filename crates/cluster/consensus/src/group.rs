@@ -28,7 +28,7 @@ mod propose;
 mod supervise;
 mod transfer;
 
-pub use members::FormerVoters;
+pub use members::{FormerVoters, MemberProgress};
 pub use propose::{COMMAND_BYTES_MAX, Proposed};
 pub(crate) use supervise::supervise;
 

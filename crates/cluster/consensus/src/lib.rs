@@ -68,7 +68,7 @@ pub use error::{
     CallError, ChangeMembersError, CheckpointError, InitializeError, OpenRaftGroupError,
     ProposeError, ReadIndexError, StoppedAt, TransferError,
 };
-pub use group::{COMMAND_BYTES_MAX, FormerVoters, Proposed, RaftGroup};
+pub use group::{COMMAND_BYTES_MAX, FormerVoters, MemberProgress, Proposed, RaftGroup};
 pub use identity::{AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, PeerRequest};
 pub use listen::{serve_peers, serve_peers_on};
 pub use metrics::describe as describe_metrics;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_consensus::{Consensus, Leadership, Proposal, ProposeError, RaftGroup, Role};
+use quipu_consensus::{
+    Consensus, Leadership, MemberProgress, Proposal, ProposeError, RaftGroup, Role,
+};
 use quipu_types::{LogIndex, NodeId, PartitionId, Progress, ShardId};
 
 use crate::bundle::Bundle;
@@ -149,7 +151,7 @@ impl Replication for RaftReplication {
         let members = self.group.members();
 
         let mut voter_count = 0;
-        for (replica, _, matched) in self.group.replication() {
+        for MemberProgress { replica, matched, .. } in self.group.replication() {
             let is_voter =
                 members.iter().any(|member| member.is_voter && member.replica == replica);
             if is_voter && matched >= Some(index) {

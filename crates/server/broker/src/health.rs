@@ -8,7 +8,7 @@ mod stopping;
 
 use std::collections::BTreeMap;
 
-use quipu_consensus::{Full, PeerStatus, Rejection, Role};
+use quipu_consensus::{Full, MemberProgress, PeerStatus, Rejection, Role};
 use quipu_metadata::Image;
 use quipu_shard::Shard;
 use quipu_types::health::{MissingVoters, Problem, RejectionCause};
@@ -330,7 +330,7 @@ impl Broker {
         if let Some(group) = self.node.consensus.group(shard)
             && group.leadership().is_some()
         {
-            for (_, node, matched) in group.replication() {
+            for MemberProgress { node, matched, .. } in group.replication() {
                 if matched.is_none() && node != self.node.id {
                     silent.push(node);
                 }

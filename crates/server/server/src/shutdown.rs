@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quipu_consensus::MemberProgress;
 use quipu_runtime::TaskGroup;
 use quipu_types::ReplicaId;
 
@@ -78,10 +79,10 @@ async fn transfer_leaderships(node: &Node) {
         let target = group
             .replication()
             .into_iter()
-            .filter(|(replica, peer, _)| *replica != own_replica && node.consensus.is_mutual(*peer))
-            .filter(|(replica, _, _)| voters.contains(replica))
-            .max_by_key(|(_, _, matched)| *matched);
-        let Some((replica, to, _)) = target else { continue };
+            .filter(|member| member.replica != own_replica && node.consensus.is_mutual(member.node))
+            .filter(|member| voters.contains(&member.replica))
+            .max_by_key(|member| member.matched);
+        let Some(MemberProgress { replica, node: to, .. }) = target else { continue };
 
         let transfer = tokio::time::timeout(TRANSFER_WAIT, group.transfer_leadership(replica));
         match transfer.await {

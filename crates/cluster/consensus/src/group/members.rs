@@ -22,6 +22,15 @@ pub enum FormerVoters {
     Remove,
 }
 
+/// How much of the leader's log a member has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberProgress {
+    pub replica: ReplicaId,
+    pub node: NodeId,
+    /// The last entry that the member is known to have flushed.
+    pub matched: Option<LogIndex>,
+}
+
 impl RaftGroup {
     /// All members, as this replica knows them.
     #[must_use]
@@ -63,7 +72,7 @@ impl RaftGroup {
     /// On the leader, the index up to which each member, including the leader, has durably
     /// replicated the log. Empty on other replicas.
     #[must_use]
-    pub fn replication(&self) -> Vec<(ReplicaId, NodeId, Option<LogIndex>)> {
+    pub fn replication(&self) -> Vec<MemberProgress> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics
@@ -73,7 +82,11 @@ impl RaftGroup {
             .filter_map(|(replica, matched)| {
                 let location = metrics.membership_config.get_node(replica)?;
                 let index = matched.as_ref().map(|id| entry_id(id).index);
-                Some((ReplicaId::new(*replica), location.node, index))
+                Some(MemberProgress {
+                    replica: ReplicaId::new(*replica),
+                    node: location.node,
+                    matched: index,
+                })
             })
             .collect()
     }

@@ -59,8 +59,8 @@ impl RaftGroup {
         let matched_end = self
             .replication()
             .into_iter()
-            .find(|(replica, _, _)| *replica == to)
-            .and_then(|(_, _, matched)| matched)
+            .find(|member| member.replica == to)
+            .and_then(|member| member.matched)
             .map_or(0, |index| index.get() + 1);
         let entries = log_end.saturating_sub(matched_end);
         if entries > TRANSFER_LAG_MAX {

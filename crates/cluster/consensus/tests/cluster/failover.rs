@@ -66,8 +66,8 @@ async fn leadership_is_handed_over_on_request() {
     let replica = ReplicaId::new(u64::try_from(to).unwrap());
     until("the successor to catch up", || {
         let last = leader.positions().last?.index;
-        let matched = leader.replication().into_iter().find(|(other, _, _)| *other == replica)?;
-        (matched.2 == Some(last)).then_some(())
+        let member = leader.replication().into_iter().find(|it| it.replica == replica)?;
+        (member.matched == Some(last)).then_some(())
     })
     .await;
     leader.transfer_leadership(replica).await.unwrap();

@@ -9,7 +9,7 @@ use quipu_consensus::{
     ChangeMembersError, Config, FormerVoters, ProposeError, ReadIndexError, Role,
 };
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{LogIndex, NodeId, ReplicaId};
+use quipu_types::{NodeId, ReplicaId};
 
 use crate::cluster::{Cluster, SHARD, TIMEOUT, commands, steady, until, until_async};
 
@@ -82,8 +82,7 @@ async fn positions_follow_the_commits() {
     assert!(leader.positions().applied.unwrap().index >= index);
     until("all replicas to flush the entry", || {
         let flushed = leader.replication();
-        let holds = |matched: &Option<LogIndex>| *matched >= Some(index);
-        (flushed.len() == 3 && flushed.iter().all(|(_, _, matched)| holds(matched))).then_some(())
+        (flushed.len() == 3 && flushed.iter().all(|it| it.matched >= Some(index))).then_some(())
     })
     .await;
     assert_eq!(leader.members().iter().filter(|member| member.is_voter).count(), 3);

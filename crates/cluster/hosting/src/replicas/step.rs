@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quipu_consensus::{Member, MembersChange};
+use quipu_consensus::{Member, MemberProgress, MembersChange};
 use quipu_metadata::ShardRecord;
-use quipu_types::{LogIndex, NodeId, ReplicaId};
+use quipu_types::{NodeId, ReplicaId};
 
 /// Maximum number of entries by which a replica may lag when it is promoted to voter. A leadership
 /// transfer allows the same lag.
@@ -34,7 +34,7 @@ pub(super) struct LeaderView {
     /// The index of the last entry.
     pub(super) last_index: u64,
     /// The index up to which each member's durable log matches the leader's.
-    pub(super) replication: Vec<(ReplicaId, NodeId, Option<LogIndex>)>,
+    pub(super) replication: Vec<MemberProgress>,
 }
 
 impl LeaderView {
@@ -61,8 +61,8 @@ impl LeaderView {
     fn has_caught_up(&self, replica: ReplicaId) -> bool {
         self.replication
             .iter()
-            .find(|(member, _, _)| *member == replica)
-            .and_then(|(_, _, matched)| *matched)
+            .find(|member| member.replica == replica)
+            .and_then(|member| member.matched)
             .is_some_and(|matched| matched.get() + LAG_MAX >= self.last_index)
     }
 }
@@ -184,6 +184,8 @@ fn needs_leaving_replica(record: &ShardRecord, is_alive: &impl Fn(NodeId) -> boo
 
 #[cfg(test)]
 mod tests {
+    use quipu_types::LogIndex;
+
     use super::*;
 
     fn id(replica: u64) -> ReplicaId {
@@ -218,7 +220,8 @@ mod tests {
             .collect();
         let matched = |member: &Member| {
             let lags = lags.contains(&member.replica.get());
-            (member.replica, member.node, (!lags).then_some(LogIndex::new(1_000)))
+            let matched = if lags { None } else { Some(LogIndex::new(1_000)) };
+            MemberProgress { replica: member.replica, node: member.node, matched }
         };
         let replication = members.iter().map(matched).collect();
         LeaderView {

@@ -8,7 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use quipu_consensus::{ChangeMembersError, FormerVoters, Member, MembersChange, RaftGroup};
+use quipu_consensus::{
+    ChangeMembersError, FormerVoters, Member, MemberProgress, MembersChange, RaftGroup,
+};
 use quipu_types::{NodeId, ReplicaId};
 
 use super::Controller;
@@ -90,7 +92,7 @@ async fn hand_over(group: &RaftGroup, successors: Vec<ReplicaId>) {
 fn ready_replicas(group: &RaftGroup, liveness: &Liveness) -> BTreeSet<ReplicaId> {
     let last_index = group.positions().last.map_or(0, |last| last.index.get());
     let mut ready = BTreeSet::new();
-    for (replica, node, matched) in group.replication() {
+    for MemberProgress { replica, node, matched } in group.replication() {
         let matched_index = matched.map_or(0, |index| index.get());
         if liveness.is_alive(node) && matched_index + LAG_MAX >= last_index {
             ready.insert(replica);

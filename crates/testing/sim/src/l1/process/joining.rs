@@ -196,12 +196,12 @@ impl Process {
         }
         let last = group.positions().last.map_or(0, |last| last.index.get());
         let replication = group.replication().into_iter();
-        let mut near = replication.filter(|(_, _, matched)| {
-            matched.is_some_and(|matched| matched.get() + LAG_MAX >= last)
-        });
-        let Some((next, ..)) = near.find(|(replica, ..)| !voters.contains(replica)) else {
+        let mut near = replication
+            .filter(|member| member.matched.is_some_and(|matched| matched.get() + LAG_MAX >= last));
+        let Some(learner) = near.find(|member| !voters.contains(&member.replica)) else {
             return Ok(true);
         };
+        let next = learner.replica;
         voters.push(next);
         group.change_voters(leadership, voters, FormerVoters::Demote).await?;
         let event = format_args!("replica {next} becomes a voter of the metadata group");
