@@ -78,4 +78,4 @@ pub use recover::Recovery;
 pub use refusal::Refusal;
 pub use replica::{Images, MetadataStateMachine, ReplicaOpenError};
 pub use sorted_map::SortedMap;
-pub use topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig, Validation};
+pub use topic_config::{ConfigKey, InvalidConfig, Setting, SettingEntry, TopicConfig, Validation};

@@ -78,6 +78,14 @@ pub struct TopicConfig {
     pub kafka_texts: Option<Arc<KafkaChange>>,
 }
 
+/// One setting of a topic, as text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingEntry {
+    pub key: &'static str,
+    pub value: String,
+    pub is_default: bool,
+}
+
 /// How old records are cleaned up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cleanup {
@@ -241,13 +249,13 @@ impl TopicConfig {
         }
     }
 
-    /// Every setting as (key, value, whether it is the default), in the order of [`KEYS`].
-    pub fn entries(&self, replication: u8) -> impl Iterator<Item = (&'static str, String, bool)> {
+    /// Every setting, in the order of [`KEYS`].
+    pub fn entries(&self, replication: u8) -> impl Iterator<Item = SettingEntry> {
         let defaults = Self::for_replication(replication);
         KEYS.iter().map(move |doc| {
             let setting = self.get(doc.key);
             let is_default = setting == defaults.get(doc.key);
-            (doc.name, setting.value(), is_default)
+            SettingEntry { key: doc.name, value: setting.value(), is_default }
         })
     }
 

@@ -285,8 +285,8 @@ fn settings_are_set_and_reset_together() {
     let changed: Vec<(&str, String)> = fees
         .config
         .entries(fees.replication)
-        .filter(|(_, _, is_default)| !is_default)
-        .map(|(key, value, _)| (key, value))
+        .filter(|entry| !entry.is_default)
+        .map(|entry| (entry.key, entry.value))
         .collect();
     assert_eq!(changed, [("min-acks", "quorum".to_owned()), ("segment-bytes", "64MiB".to_owned())]);
     let by_id = state.image.topic_by_id(&fees.id).expect("there");

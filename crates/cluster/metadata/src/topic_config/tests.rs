@@ -208,7 +208,7 @@ fn the_defaults_are_the_safe_ones() {
     assert_eq!((config.retention_ms, config.retention_bytes), (None, None));
     assert_eq!(config.max_batch_bytes, limits::BATCH_BYTES_MAX_DEFAULT);
     assert_eq!(config.min_acks, Acks::None);
-    assert!(config.entries(3).all(|(_, _, is_default)| is_default));
+    assert!(config.entries(3).all(|entry| entry.is_default));
     for replication in 1..=limits::REPLICATION_MAX {
         assert_eq!(TopicConfig::for_replication(replication).check(replication), Ok(()));
     }
@@ -220,8 +220,8 @@ fn entries_mark_the_non_default_settings() {
     config.set(&Setting::parse("retention-time", "30d").expect("valid"));
     let changed: Vec<(&str, String)> = config
         .entries(1)
-        .filter(|(_, _, is_default)| !is_default)
-        .map(|(key, value, _)| (key, value))
+        .filter(|entry| !entry.is_default)
+        .map(|entry| (entry.key, entry.value))
         .collect();
     assert_eq!(changed, [("retention-time", "30d".to_owned())]);
 }

@@ -66,7 +66,7 @@ fn add_to_page(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) 
             retention_ms: if config.cleanup.is_deleted() { config.retention_ms } else { None },
             config: config
                 .entries(topic.replication)
-                .map(|(key, value, _)| (key.to_owned(), value))
+                .map(|entry| (entry.key.to_owned(), entry.value))
                 .collect(),
             queues: topic.queues.keys().map(ToString::to_string).collect(),
             record,
