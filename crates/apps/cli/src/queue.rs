@@ -231,8 +231,9 @@ fn print_tables(queue: &Status) -> anyhow::Result<()> {
         ));
     }
 
-    let reasons =
-        queue.reasons().map(|(state, count, why)| vec![state.into(), count.to_string(), why]);
+    let reasons = queue
+        .reasons()
+        .map(|reason| vec![reason.state.into(), reason.records.to_string(), reason.why]);
     print_section(&["state", "records", "why"], reasons.collect())?;
 
     let partitions = queue.partitions.iter().map(|partition| {

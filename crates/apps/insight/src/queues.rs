@@ -70,6 +70,15 @@ pub struct Figures {
     pub idle_ms: Option<u64>,
 }
 
+/// Why the records in one state wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reason {
+    /// One of [`Figures::COLUMNS`].
+    pub state: &'static str,
+    pub records: u64,
+    pub why: String,
+}
+
 /// An unsettled record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
@@ -259,8 +268,8 @@ impl State {
 }
 
 impl Status {
-    /// For each state that has records: its name, their number, and why they wait.
-    pub fn reasons(&self) -> impl Iterator<Item = (&'static str, u64, String)> {
+    /// A reason for each state that has records.
+    pub fn reasons(&self) -> impl Iterator<Item = Reason> {
         let total = &self.total;
         let backlog = if total.is_full {
             "in the log, even if they are due, because the queue is full"
@@ -301,8 +310,8 @@ impl Status {
             .into_iter()
             .zip(total.counts())
             .zip(reasons.map(str::to_owned))
-            .map(|((state, count), why)| (state, count, why))
-            .filter(|(_, count, _)| *count > 0)
+            .map(|((state, records), why)| Reason { state, records, why })
+            .filter(|reason| reason.records > 0)
     }
 
     /// A few of the oldest entries, each with its partition. Those with most deliveries are first.

@@ -124,7 +124,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         row.extend(cells(&partition.figures));
         row
     });
-    let reasons = queue.reasons().map(|(state, count, why)| row![state, shown::number(count), why]);
+    let reasons =
+        queue.reasons().map(|reason| row![reason.state, shown::number(reason.records), reason.why]);
     let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
     let command = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
 
