@@ -8,6 +8,7 @@
 
 mod names;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_types::record::{BatchHeader, ValidatedBatch};
@@ -153,9 +154,9 @@ impl PrefixCopy {
 
     /// The range of offsets that is still missing; `None` once the copy is complete.
     #[must_use]
-    pub fn missing(&self) -> Option<(Offset, Offset)> {
+    pub fn missing_offsets(&self) -> Option<Range<Offset>> {
         let end = self.end();
-        (self.next < end).then_some((self.next, end))
+        if self.next < end { Some(self.next..end) } else { None }
     }
 
     /// Adds the next batch of the copy. Batches beyond its end are ignored.
@@ -167,7 +168,7 @@ impl PrefixCopy {
             return self.put_in_segment(batch);
         }
         let found = batch.header().base_offset;
-        if let Some((expected, _)) = self.missing()
+        if let Some(Range { start: expected, .. }) = self.missing_offsets()
             && found > expected
         {
             return Err(RepairError::Gap { expected, found });
@@ -175,7 +176,7 @@ impl PrefixCopy {
 
         // The source has no records left at these offsets, so split the empty batch at the local
         // segment boundaries.
-        while let Some((expected, _)) = self.missing() {
+        while let Some(Range { start: expected, .. }) = self.missing_offsets() {
             let end = self.old[self.staged.len()].next;
             let Some(part) = batch.cut_to(expected, end) else { break };
             self.put_in_segment(&part)?;
@@ -184,7 +185,7 @@ impl PrefixCopy {
     }
 
     fn put_in_segment(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
-        let Some((expected, _)) = self.missing() else { return Ok(()) };
+        let Some(Range { start: expected, .. }) = self.missing_offsets() else { return Ok(()) };
 
         let segment_index = self.staged.len();
         let found = batch.header().base_offset;
@@ -221,7 +222,7 @@ impl PrefixCopy {
     /// # Errors
     /// As [`Self::put`], and if the local data is damaged.
     pub fn put_own(&mut self, until: Offset) -> Result<(), RepairError> {
-        while let Some((from, _)) = self.missing()
+        while let Some(Range { start: from, .. }) = self.missing_offsets()
             && from < until
         {
             for bytes in self.reader.read(from, until, READ_BYTES)? {
@@ -238,8 +239,8 @@ impl PrefixCopy {
     /// # Errors
     /// [`RepairError`]. After a crash, either all segments are replaced or none.
     pub fn finish(mut self) -> Result<(), RepairError> {
-        if let Some((expected, found)) = self.missing() {
-            return Err(RepairError::Gap { expected, found });
+        if let Some(missing) = self.missing_offsets() {
+            return Err(RepairError::Gap { expected: missing.start, found: missing.end });
         }
 
         let staged = std::mem::take(&mut self.staged);

@@ -1,5 +1,6 @@
 //! Repairs a damaged segment with an intact copy of its batches from another replica.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_types::record::ValidatedBatch;
@@ -104,9 +105,9 @@ impl SegmentReader {
 impl Repair {
     /// The range of offsets that is still missing; `None` once the copy is complete.
     #[must_use]
-    pub fn missing(&self) -> Option<(Offset, Offset)> {
+    pub fn missing_offsets(&self) -> Option<Range<Offset>> {
         let end = self.rewrite.old().next;
-        (self.next < end).then_some((self.next, end))
+        if self.next < end { Some(self.next..end) } else { None }
     }
 
     /// Adds the next batch of the copy. Batches beyond the segment's end are ignored.
@@ -114,7 +115,7 @@ impl Repair {
     /// # Errors
     /// [`RepairError::Gap`] if the batch is not the next one, or extends past the segment's end.
     pub fn put(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
-        let Some((expected, end)) = self.missing() else { return Ok(()) };
+        let Some(Range { start: expected, end }) = self.missing_offsets() else { return Ok(()) };
         let found = batch.header().base_offset;
         let next = found.plus(batch.record_count().into());
         let contains_log_start = self.is_at_log_start && found < expected && expected < next;
@@ -146,8 +147,8 @@ impl Repair {
     /// # Errors
     /// [`RepairError`]. After a crash the segment is either unchanged or repaired.
     pub fn finish(self) -> Result<bool, RepairError> {
-        if let Some((expected, found)) = self.missing() {
-            return Err(RepairError::Gap { expected, found });
+        if let Some(missing) = self.missing_offsets() {
+            return Err(RepairError::Gap { expected: missing.start, found: missing.end });
         }
 
         let old = self.rewrite.old();

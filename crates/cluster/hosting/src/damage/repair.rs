@@ -5,6 +5,7 @@
 //! fetched ([`super::replace`]). A corrupt active segment is first sealed, whether or not it is
 //! being written to, and is repaired on the next attempt.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -201,7 +202,7 @@ async fn repair_from(
     let Some(mut repair) = blocking(move || reader.repair(at)).await? else {
         return Err(RepairFailure::SegmentActive);
     };
-    while let Some((from, until)) = repair.missing() {
+    while let Some(Range { start: from, end: until }) = repair.missing_offsets() {
         let deadline = Deadline::after(&local.clock, PIECE_WAIT);
         let payload = (handle.id(), (from, until)).encode();
         let response = local.consensus.call(node, calls::COPY_RANGE, payload, deadline).await;

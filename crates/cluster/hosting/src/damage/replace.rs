@@ -9,6 +9,7 @@
 //! reached the other replica's high watermark. The other replica may have compacted a record away
 //! because a newer one has the same key, and this replica must have that newer record.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ pub(super) async fn replace_with(
     let peer_failure = |why: String| RepairFailure::Peer { node, why };
     let mut lease = NEW_LEASE;
     let mut peer_high_watermark = Offset::ZERO;
-    while let Some((from, until)) = copy.missing() {
+    while let Some(Range { start: from, end: until }) = copy.missing_offsets() {
         let request = CopyRequest { partition: handle.id(), lease, from, until };
         let deadline = Deadline::after(&local.clock, PIECE_WAIT);
         let payload = request.encode();

@@ -67,7 +67,7 @@ fn repair_all(log: &SegmentLog, model: &Model) -> Result<(), crate::RepairError>
     for at in log.reader().damaged_at_open() {
         let mut repair =
             log.reader().repair(*at)?.expect("a durable checkpoint covers the sealed segment");
-        let (from, _) = repair.missing().unwrap();
+        let from = repair.missing_offsets().unwrap().start;
         copy(model, from).try_for_each(|batch| repair.put(&batch))?;
         assert!(repair.finish()?);
     }
@@ -106,7 +106,7 @@ fn a_compacted_log_that_lost_a_file_is_replaced_from_its_start() {
         log.mark_checkpoint_durable(end);
         let at = log.reader().damaged_at_open()[0];
         let Prefix::Copy(mut prefix) = log.reader().copy_prefix(at).unwrap() else { panic!() };
-        assert_eq!(prefix.missing().unwrap().0, Offset::ZERO);
+        assert_eq!(prefix.missing_offsets().unwrap().start, Offset::ZERO);
         copy(&model, Offset::ZERO).for_each(|batch| prefix.put(&batch).unwrap());
         prefix.finish().unwrap();
         assert_holds(&log, &model, Offset::ZERO);

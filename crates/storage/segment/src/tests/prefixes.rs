@@ -59,8 +59,8 @@ fn damage(world: &mut World) -> Option<Offset> {
 }
 
 fn fill(copy: &mut PrefixCopy, from: &SegmentLog) -> Result<(), RepairError> {
-    while let Some((at, until)) = copy.missing() {
-        for bytes in from.reader().read(at, until, 700)? {
+    while let Some(missing) = copy.missing_offsets() {
+        for bytes in from.reader().read(missing.start, missing.end, 700)? {
             copy.put(&ValidatedBatch::parse(bytes).unwrap())?;
         }
     }

@@ -21,11 +21,11 @@ fn repair(log: &SegmentLog, model: &Model, at: u64) -> Result<bool, RepairError>
         .reader()
         .repair(Offset::new(at))?
         .expect("a durable checkpoint covers the sealed segment");
-    let (from, until) = repair.missing().expect("nothing has been copied yet");
-    for stored in model.range(from, until) {
+    let missing = repair.missing_offsets().expect("nothing has been copied yet");
+    for stored in model.range(missing.start, missing.end) {
         repair.put(&quipu_types::record::ValidatedBatch::parse(stored.stored.clone()).unwrap())?;
     }
-    assert_eq!(repair.missing(), None);
+    assert_eq!(repair.missing_offsets(), None);
     repair.finish()
 }
 
