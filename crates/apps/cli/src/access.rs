@@ -27,7 +27,7 @@ pub fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
             apply_change(admin, AccessChange::SetRole(role), &message).await
         }
         RoleVerb::List => {
-            let (roles, _) = admin.list_access().await?;
+            let roles = admin.list_access().await?.roles;
             list(global, &roles, &["role", "allow", "deny", "built in"], |role| {
                 vec![
                     role.name.clone(),
@@ -52,7 +52,7 @@ pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
             set_user(admin, &name, &roles).await
         }
         UserVerb::List => {
-            let (_, users) = admin.list_access().await?;
+            let users = admin.list_access().await?.users;
             list(global, &users, &["user", "roles", "disabled"], |user| {
                 vec![user.name.clone(), user.roles.join(" "), yes_or_blank(user.is_disabled)]
             })
@@ -309,7 +309,7 @@ async fn governs_without_role(admin: &Admin, user: &str, roles: &[String]) -> an
     if !admin.test_access(Some(user), GOVERN).await?.is_allowed {
         return Ok(false);
     }
-    let (all_roles, _) = admin.list_access().await?;
+    let all_roles = admin.list_access().await?.roles;
     let has_rule = all_roles
         .iter()
         .filter(|role| roles.contains(&role.name))

@@ -94,8 +94,8 @@ async fn note_effects(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
     }
     if let Some(user) = quota.target.strip_prefix("user:")
         && !user.contains('/')
-        && let Ok((_, users)) = admin.list_access().await
-        && users.iter().all(|it| it.name != user)
+        && let Ok(access) = admin.list_access().await
+        && access.users.iter().all(|it| it.name != user)
     {
         output::note(&format!("note: there is no user {user}; that of a JWT is ISSUER/{user}"));
     }

@@ -68,7 +68,9 @@ mod transactor;
 pub mod transport;
 
 pub use address::{Bootstrap, InvalidBootstrap};
-pub use admin::access::{Denial, Denials, Identity, NewToken, Token};
+pub use admin::access::{
+    Denial, Denials, Identity, IssuersAndGroups, NewToken, RolesAndUsers, Token,
+};
 #[doc(hidden)]
 pub use admin::backup;
 pub use admin::erasure::{ErasedReplica, ErasingNode, ErasureReceipt, NewErasure};

@@ -87,9 +87,9 @@ async fn a_file_declares_roles_and_users(site: &Site) -> Result<()> {
 
     quipu(site, "cluster apply -f access.yaml --yes").await?;
     let applied = admin.list_access().await?;
-    let clerk = applied.0.iter().find(|role| role.name == "clerk").context("no role clerk")?;
+    let clerk = applied.roles.iter().find(|role| role.name == "clerk").context("no role clerk")?;
     ensure!(clerk.allow == ["publish:f*"] && clerk.deny == ["publish:fines"], "{clerk:?}");
-    let users: Vec<_> = applied.1.iter().map(|it| (&*it.name, it.roles.join(" "))).collect();
+    let users: Vec<_> = applied.users.iter().map(|it| (&*it.name, it.roles.join(" "))).collect();
     ensure!(users == [("desk", "clerk viewer".into()), ("sms-service", "sms".into())], "{users:?}");
 
     // An export restores what was changed by hand.

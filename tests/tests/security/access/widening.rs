@@ -113,7 +113,7 @@ async fn an_issuer_is_refreshed_suspended_and_deleted_without_widening_access(
 async fn files_keep_disabled_users_and_deny_rules(site: &Site) -> Result<()> {
     let (home, admin) = (site.secured.operator.home(), site.client.admin());
     let is_disabled = async || {
-        let (_, users) = admin.list_access().await?;
+        let users = admin.list_access().await?.users;
         anyhow::Ok(users.iter().any(|it| it.name == "leaver" && it.is_disabled))
     };
     let (_issuer, _) = trusted(site, "town").await?;

@@ -22,7 +22,7 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
         IssuerVerb::Set(args) => {
             let resets_omitted = args.reset_omitted;
             let mut issuer = Box::new(issuer_from_args(*args)?);
-            let (issuers, _) = admin.list_issuers().await?;
+            let issuers = admin.list_issuers().await?.issuers;
             issuer.is_suspended =
                 issuers.iter().any(|it| it.name == issuer.name && it.is_suspended);
             if !resets_omitted && let Some(old) = issuers.iter().find(|it| it.name == issuer.name) {
@@ -46,7 +46,7 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
         IssuerVerb::List => {
             let header =
                 ["issuer", "iss", "audiences", "keys", "name claim", "may grant", "suspended"];
-            let (issuers, _) = admin.list_issuers().await?;
+            let issuers = admin.list_issuers().await?.issuers;
             list(global, &issuers, &header, |issuer| {
                 let keys = match (issuer.keys_url.as_str(), issuer.keys.is_empty()) {
                     ("", true) => "by discovery",
@@ -71,7 +71,7 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
             apply_change(admin, AccessChange::ResumeIssuer(name), &message).await
         }
         IssuerVerb::Refresh { name } => {
-            let (issuers, _) = admin.list_issuers().await?;
+            let issuers = admin.list_issuers().await?.issuers;
             if issuers.iter().any(|it| it.name == name && !it.keys.is_empty()) {
                 return Err(Failure::usage(format!(
                     "the keys of issuer {name} are stored in the cluster: replace them with \
@@ -104,7 +104,7 @@ pub fn user_group(global: &Global, verb: UserGroupVerb) -> anyhow::Result<()> {
             apply_change(admin, AccessChange::SetGroup(UserGroup { name, roles }), &message).await
         }
         UserGroupVerb::List => {
-            let (_, groups) = admin.list_issuers().await?;
+            let groups = admin.list_issuers().await?.groups;
             list(global, &groups, &["user group", "roles"], |group| {
                 vec![group.name.clone(), group.roles.join(" ")]
             })

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::Context;
-use quipu_client::Admin;
+use quipu_client::{Admin, IssuersAndGroups, RolesAndUsers};
 use serde::Serialize;
 
 use super::plan::{Change, Plan, Planned, Refused, Step, Undeclared, plan};
@@ -34,8 +34,9 @@ pub(super) async fn export(
     topology = topology.with_names(admin.describe_names().await?);
 
     match admin.list_access().await {
-        Ok((roles, users)) => {
-            topology = topology.with_access(roles, users).with_issuers(admin.list_issuers().await?);
+        Ok(RolesAndUsers { roles, users }) => {
+            let IssuersAndGroups { issuers, groups } = admin.list_issuers().await?;
+            topology = topology.with_access(roles, users).with_issuers(issuers, groups);
         }
         Err(error) if error.is_denied() => {
             output::note(&format!("roles and users are omitted: {error}"))

@@ -261,7 +261,7 @@ impl Topology {
     }
 
     /// Adds the issuers and user groups of a cluster, if it has any.
-    pub(super) fn with_issuers(self, (issuers, groups): (Vec<Issuer>, Vec<UserGroup>)) -> Self {
+    pub(super) fn with_issuers(self, issuers: Vec<Issuer>, groups: Vec<UserGroup>) -> Self {
         Self {
             issuers: non_empty(issuers.into_iter().map(IssuerSpec::from).collect()),
             groups: non_empty(groups.into_iter().map(UserGroupSpec::from).collect()),

@@ -74,6 +74,24 @@ pub struct NewToken {
     pub lasts: Option<Duration>,
 }
 
+/// The result of [`Admin::list_access`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct RolesAndUsers {
+    /// All roles, the built-in ones first.
+    pub roles: Vec<Role>,
+    /// All users.
+    pub users: Vec<User>,
+}
+
+/// The result of [`Admin::list_issuers`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct IssuersAndGroups {
+    /// All issuers of JWTs.
+    pub issuers: Vec<Issuer>,
+    /// All user groups.
+    pub groups: Vec<UserGroup>,
+}
+
 /// The result of [`Admin::list_denials`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denials {
@@ -159,19 +177,19 @@ impl Admin {
     ///
     /// # Errors
     /// `DENIED` without `govern`.
-    pub async fn list_issuers(&self) -> Result<(Vec<Issuer>, Vec<UserGroup>)> {
+    pub async fn list_issuers(&self) -> Result<IssuersAndGroups> {
         let response =
             self.shared.call("list issuers and user groups", v1::ListAccessRequest {}).await?;
-        Ok((response.issuers, response.groups))
+        Ok(IssuersAndGroups { issuers: response.issuers, groups: response.groups })
     }
 
     /// All roles, the built-in ones first, and all users.
     ///
     /// # Errors
     /// `DENIED` without `govern`.
-    pub async fn list_access(&self) -> Result<(Vec<Role>, Vec<User>)> {
+    pub async fn list_access(&self) -> Result<RolesAndUsers> {
         let response = self.shared.call("list roles and users", v1::ListAccessRequest {}).await?;
-        Ok((response.roles, response.users))
+        Ok(RolesAndUsers { roles: response.roles, users: response.users })
     }
 
     /// Applies all changes, in order, or none. They affect open streams within a second.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use quipu_client::{AccessChange, Admin, Issuer, Role, User, UserGroup};
+use quipu_client::{
+    AccessChange, Admin, Issuer, IssuersAndGroups, Role, RolesAndUsers, User, UserGroup,
+};
 
 use super::super::topology::Topology;
 use super::{Action, Change, Plan, Planned, Step, Undeclared, deletion, differences};
@@ -143,8 +145,8 @@ impl Plan {
             return Ok(());
         }
 
-        let (roles, users) = admin.list_access().await?;
-        let (issuers, groups) = admin.list_issuers().await?;
+        let RolesAndUsers { roles, users } = admin.list_access().await?;
+        let IssuersAndGroups { issuers, groups } = admin.list_issuers().await?;
         let mut roles: BTreeMap<_, _> =
             roles.iter().filter(|role| !role.is_built_in).map(role_fields).collect();
         let first_change = self.changes.len();
