@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
 use quipu_client::{Admin, Client, Group, GroupDescription};
-use quipu_insight::groups::{Stuck, in_full, name, positions, why};
+use quipu_insight::groups::{Stuck, describe_with_all_partitions, explain_lag, name, positions};
 use quipu_insight::text::duration;
 use quipu_types::{TimestampMs, dead_letters, named};
 use serde::Serialize;
@@ -24,7 +24,7 @@ pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
         match verb {
             GroupVerb::List => list(global, &admin.list_groups().await?),
             GroupVerb::Describe { group } if global.output == Format::Table => {
-                describe(global, &in_full(&admin, &group).await?)
+                describe(global, &describe_with_all_partitions(&admin, &group).await?)
             }
             GroupVerb::Describe { group } => describe(global, &admin.describe_group(&group).await?),
             GroupVerb::Forget { group, topic, yes } => forget(&admin, &group, &topic, yes).await,
@@ -32,13 +32,15 @@ pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
                 print_members(global, &admin.describe_group(&group).await?)
             }
             GroupVerb::Lag { group, watch: None } => {
-                let group = in_full(&admin, &group).await?;
+                let group = describe_with_all_partitions(&admin, &group).await?;
                 print_lag(global, &group)?;
                 transaction::note_delays_of(&admin, &[group]).await;
                 Ok(())
             }
             GroupVerb::Lag { group, watch: Some(interval) } => {
-                let refresh = async || print_lag(global, &in_full(&admin, &group).await?);
+                let refresh = async || {
+                    print_lag(global, &describe_with_all_partitions(&admin, &group).await?)
+                };
                 top::repeat_every(&interval, refresh).await
             }
             GroupVerb::Stuck { group } => list_stuck(global, &admin, group).await,
@@ -208,7 +210,7 @@ async fn list_stuck(global: &Global, admin: &Admin, group: Option<String>) -> an
     for name in names {
         let group = admin.describe_group(&name).await?;
         stuck_partitions
-            .extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));
+            .extend(group.partitions.iter().filter_map(|partition| explain_lag(&group, partition)));
         groups.push(group);
     }
 

@@ -60,7 +60,7 @@ pub(crate) fn start(
 
 async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGroup) {
     let address = connection.peer_addr().ip().to_canonical();
-    let handle = connection.visitor().clone();
+    let handle = connection.handle().clone();
     let stopping = tasks.token();
     let starting = Box::pin(connection.start_http1(&responder.encryption, responder.tls_required));
     let Some(Some(stream)) = stopping.run_until_cancelled(starting).await else { return };

@@ -15,7 +15,7 @@ const DESCRIBES_IN_FLIGHT: usize = 16;
 
 /// Describes a group, including the partitions of its topics in which it has neither an owner nor a
 /// position. A consumer that crashed before it committed there has yet to read all their records.
-pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
+pub async fn describe_with_all_partitions(admin: &Admin, name: &str) -> Result<GroupDescription> {
     let mut group = admin.describe_group(name).await?;
     let listed: BTreeSet<_> =
         group.partitions.iter().map(|it| (it.topic.clone(), it.partition)).collect();
@@ -74,7 +74,7 @@ pub struct Stuck {
 }
 
 /// Why a partition has unread records. `None` if it has none.
-pub fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck> {
+pub fn explain_lag(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck> {
     let lag = partition.lag.filter(|lag| *lag > 0)?;
     let owner = partition.owner.as_ref();
     let member =

@@ -26,7 +26,8 @@ pub struct Connection {
     handle: ConnectionHandle,
 }
 
-/// Accounts for a request that is waiting to be processed; see [`ConnectionHandle::keep`].
+/// Accounts for a request that is waiting to be processed; see
+/// [`ConnectionHandle::track_queued_request`].
 #[derive(Debug)]
 pub struct QueuedRequestGuard {
     handle: ConnectionHandle,
@@ -73,7 +74,7 @@ impl Connection {
 
     /// The handle to the remote end.
     #[must_use]
-    pub fn visitor(&self) -> &ConnectionHandle {
+    pub fn handle(&self) -> &ConnectionHandle {
         &self.handle
     }
 
@@ -119,7 +120,7 @@ impl ConnectionHandle {
     /// Waits for a permit to build a large response, meaning one whose size grows with the cluster.
     /// A connection builds only a few such responses concurrently, and none while its client has
     /// too much unread response data. Put the permit into the extensions of the response.
-    pub async fn turn(&self) -> ResponsePermit {
+    pub async fn acquire_response_permit(&self) -> ResponsePermit {
         self.registration.shared_state.acquire_response_permit().await
     }
 
@@ -127,7 +128,7 @@ impl ConnectionHandle {
     /// guard is dropped, the request counts toward the same per-connection limit as partially
     /// received requests.
     #[must_use]
-    pub fn keep(&self, bytes: usize) -> QueuedRequestGuard {
+    pub fn track_queued_request(&self, bytes: usize) -> QueuedRequestGuard {
         self.update_unfinished_bytes(0, bytes);
         QueuedRequestGuard { handle: self.clone(), bytes }
     }

@@ -76,7 +76,7 @@ const COST_BYTES: usize = 256 << 10;
 const UNREAD_BYTES_MAX: usize = 16 << 20;
 
 /// A permit for one call to build a large response; see
-/// [`ConnectionHandle::turn`](crate::ConnectionHandle::turn).
+/// [`crate::ConnectionHandle::acquire_response_permit`].
 #[derive(Clone, Debug)]
 pub struct ResponsePermit {
     _permit: Arc<OwnedSemaphorePermit>,

@@ -41,7 +41,7 @@ impl Connection {
 
     async fn encrypt_for(self, protocols: Protocols, tls: &PortTls) -> Option<Stream<Self>> {
         let from = self.peer_addr();
-        let handle = self.visitor().clone();
+        let handle = self.handle().clone();
         let result = match protocols {
             Protocols::Configured => Box::pin(tls.accept(self)).await,
             Protocols::Http1 => Box::pin(tls.accept_http1(self)).await,
@@ -93,7 +93,7 @@ impl Connection {
         }
 
         if encryption.is_required() {
-            self.visitor().handshake_failed(
+            self.handle().handshake_failed(
                 self.peer_addr(),
                 &"the client sent plain text, but tls.client is require",
             );

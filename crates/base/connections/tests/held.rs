@@ -46,20 +46,20 @@ impl Service<Request<Body>> for Echo {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let Self { answer, waits, made } = self.clone();
         Box::pin(async move {
-            let visitor = request
+            let handle = request
                 .extensions()
                 .get::<ConnectionHandle>()
                 .expect("the request arrived through a port")
                 .clone();
             let answer = match request.into_body().collect().await {
                 Ok(body) if waits => {
-                    let _kept = visitor.keep(body.to_bytes().len());
+                    let _kept = handle.track_queued_request(body.to_bytes().len());
                     std::future::pending().await
                 }
                 Ok(_) => Bytes::from(vec![7; answer]),
                 Err(status) => Bytes::from(status.to_string()),
             };
-            let turn = visitor.turn().await;
+            let turn = handle.acquire_response_permit().await;
             made.fetch_add(1, Ordering::SeqCst);
             let mut response = Response::new(Body::new(Full::new(answer)));
             response.extensions_mut().insert(turn);

@@ -135,7 +135,8 @@ impl Consensus {
 
         let log = LogStore::open(journal.clone())
             .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
-        fits(&journal.state(), machine.applied().await).map_err(OpenRaftGroupError::Recovery)?;
+        check_journal_matches_checkpoint(&journal.state(), machine.applied().await)
+            .map_err(OpenRaftGroupError::Recovery)?;
 
         let log_size = log.log_size();
         let terms = log.terms();
@@ -303,7 +304,7 @@ impl Consensus {
 
     /// Records a disk space measurement. If the state changed, notifies the peers immediately and
     /// returns the new state.
-    pub fn disk_measured(&self, free: u64, required: u64) -> Option<DiskState> {
+    pub fn record_disk_space(&self, free: u64, required: u64) -> Option<DiskState> {
         let new_state = self.disk().record_measurement(free, required);
         if new_state.is_some() {
             self.peers.request_heartbeat();
@@ -422,7 +423,10 @@ impl Consensus {
 ///
 /// # Errors
 /// Describes the mismatch.
-pub fn fits(journal: &RaftGroupState, applied: Option<EntryId>) -> Result<(), String> {
+pub fn check_journal_matches_checkpoint(
+    journal: &RaftGroupState,
+    applied: Option<EntryId>,
+) -> Result<(), String> {
     if applied.is_some() && journal.vote.is_none() {
         return Err(
             "there is a checkpoint but the journal has no vote: this replica may have granted \
@@ -459,11 +463,11 @@ mod tests {
         let vote = Some(Bytes::from_static(b"vote"));
         let voted = RaftGroupState { vote, ..RaftGroupState::default() };
         let purged = RaftGroupState { purged: Some(at(9)), last: Some(at(12)), ..voted.clone() };
-        assert!(fits(&RaftGroupState::default(), None).is_ok());
-        assert!(fits(&RaftGroupState::default(), Some(at(3))).is_err());
-        assert!(fits(&voted, Some(at(3))).is_ok());
-        assert!(fits(&purged, Some(at(9))).is_ok());
-        assert!(fits(&purged, Some(at(8))).is_err());
-        assert!(fits(&purged, None).is_err());
+        assert!(check_journal_matches_checkpoint(&RaftGroupState::default(), None).is_ok());
+        assert!(check_journal_matches_checkpoint(&RaftGroupState::default(), Some(at(3))).is_err());
+        assert!(check_journal_matches_checkpoint(&voted, Some(at(3))).is_ok());
+        assert!(check_journal_matches_checkpoint(&purged, Some(at(9))).is_ok());
+        assert!(check_journal_matches_checkpoint(&purged, Some(at(8))).is_err());
+        assert!(check_journal_matches_checkpoint(&purged, None).is_err());
     }
 }

@@ -60,7 +60,7 @@ mod wire;
 
 pub use call::{CALL_BY_ADDRESS, CallHandler};
 pub use config::Config;
-pub use consensus::{Consensus, fits};
+pub use consensus::{Consensus, check_journal_matches_checkpoint};
 pub use dial::ProbeResult;
 pub use disk_space::{DiskSpace, DiskState};
 pub use entry::Proposal;

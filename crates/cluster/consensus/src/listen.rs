@@ -76,7 +76,7 @@ pub async fn serve_peers_on(
 async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stream<Connection>> {
     let encryption = &consensus.peer_table().config().encryption;
     let from = connection.peer_addr();
-    let handle = connection.visitor().clone();
+    let handle = connection.handle().clone();
     let first_byte = connection.first_byte().await?;
 
     let is_tls = first_byte == FIRST_BYTE;
@@ -120,7 +120,7 @@ async fn serve_exchange(
     stream: Stream<Connection>,
     session: Option<&Session>,
     from: SocketAddr,
-    visitor: &ConnectionHandle,
+    handle: &ConnectionHandle,
 ) {
     let (source, target) = tokio::io::split(stream);
     let mut reader = Reader::<Box<dyn AsyncRead + Send + Sync + Unpin>>::new(Box::new(source));
@@ -132,7 +132,7 @@ async fn serve_exchange(
     match peer_service::begin(consensus, Frames::Socket(reader), session).await {
         Ok((incoming, responses)) => {
             incoming.record_source(from);
-            visitor.mark_valid();
+            handle.mark_valid();
             tokio::select! {
                 biased;
                 () = incoming.run() => {}

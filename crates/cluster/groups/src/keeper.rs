@@ -297,7 +297,7 @@ impl Keeper {
         let known = self.coordinator.node.image_with_topics(topics.iter().copied(), deadline).await;
         let is_deleted = |topic: &TopicId| {
             known.image.topic_by_id(topic).is_none()
-                && matches!(known.missing(*topic), RouteError::UnknownTopicId { .. })
+                && matches!(known.missing_topic_error(*topic), RouteError::UnknownTopicId { .. })
         };
         let gone: Vec<TopicId> = topics.into_iter().filter(is_deleted).collect();
         if gone.is_empty() && !may_expire_groups {

@@ -123,7 +123,7 @@ async fn compact_partitions(
             tracing::info!(topic = %topic.name, %partition, ?report, "compacted");
             if shard.is_ready_leader() {
                 let metrics = local.metrics.topic(topic);
-                metrics.deleted(DeletionReason::Compaction, report.records, report.bytes);
+                metrics.count_deleted(DeletionReason::Compaction, report.records, report.bytes);
             }
         }
     }

@@ -89,8 +89,8 @@ async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_sinc
 
         tracing::info!(topic = %topic.name, %partition, ?cut, "deleted old records");
         let metrics = local.metrics.topic(topic);
-        metrics.deleted(DeletionReason::Age, cut.records_by_age, cut.bytes_by_age);
-        metrics.deleted(DeletionReason::Size, cut.records_by_size, cut.bytes_by_size);
+        metrics.count_deleted(DeletionReason::Age, cut.records_by_age, cut.bytes_by_age);
+        metrics.count_deleted(DeletionReason::Size, cut.records_by_size, cut.bytes_by_size);
     }
 }
 

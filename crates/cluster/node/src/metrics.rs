@@ -235,7 +235,7 @@ impl TopicMetrics {
 
     /// Counts records that were already expired on arrival. `now` is monotonic. Returns whether to
     /// log a warning, which happens at most once an hour.
-    pub fn expired(&self, records: u32, now: Duration) -> bool {
+    pub fn count_expired(&self, records: u32, now: Duration) -> bool {
         self.inner.expired.increment(records.into());
         let hour = 1 + now.as_secs() / 3_600;
         let last_warning_hour = self.inner.expired_warning_hour.swap(hour, Ordering::Relaxed);
@@ -253,7 +253,7 @@ impl TopicMetrics {
     }
 
     /// Counts deleted records.
-    pub fn deleted(&self, reason: DeletionReason, records: u64, bytes: u64) {
+    pub fn count_deleted(&self, reason: DeletionReason, records: u64, bytes: u64) {
         if records == 0 {
             return;
         }
@@ -261,7 +261,7 @@ impl TopicMetrics {
     }
 
     /// Counts fetched bytes.
-    pub fn fetched(&self, bytes: usize) {
+    pub fn count_fetched(&self, bytes: usize) {
         self.inner.bytes_out.increment(bytes as u64);
         self.inner.all.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }

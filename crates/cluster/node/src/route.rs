@@ -46,7 +46,7 @@ pub struct Known {
 
 impl Known {
     /// The error for a topic that is not in the image.
-    pub fn missing(&self, topic: TopicId) -> RouteError {
+    pub fn missing_topic_error(&self, topic: TopicId) -> RouteError {
         if self.is_confirmed {
             RouteError::UnknownTopicId { topic }
         } else {
@@ -63,7 +63,8 @@ impl Known {
 
     /// The shard of a partition, even if it is being restored.
     pub fn locate(&self, topic: TopicId, index: PartitionIndex) -> Result<Route, RouteError> {
-        let record = self.image.topic_by_id(&topic).ok_or_else(|| self.missing(topic))?;
+        let record =
+            self.image.topic_by_id(&topic).ok_or_else(|| self.missing_topic_error(topic))?;
         let partition = PartitionId::new(topic, index);
         match shard_of(record, index) {
             Ok(shard) => {

@@ -166,8 +166,10 @@ impl Queues {
 
 impl QueueRef {
     pub(crate) fn find(&self, known: &Known) -> Result<Arc<QueueRecord>, QueueError> {
-        let topic =
-            known.image.topic_by_id(&self.topic).ok_or_else(|| known.missing(self.topic))?;
+        let topic = known
+            .image
+            .topic_by_id(&self.topic)
+            .ok_or_else(|| known.missing_topic_error(self.topic))?;
         topic.check_not_restoring().map_err(RouteError::from)?;
         Ok(Arc::clone(queue::find(topic.name.as_str(), &topic.queues, &self.name, self.id)?))
     }

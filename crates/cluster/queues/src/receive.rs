@@ -140,7 +140,7 @@ impl Queues {
         }
 
         let bytes = records.iter().map(|(_, record)| quipu_delivery::size(record) as usize).sum();
-        self.node.metrics.topic(&led.topic.borrow()).fetched(bytes);
+        self.node.metrics.topic(&led.topic.borrow()).count_fetched(bytes);
         let has_more = led.has_ready(queue.id) || led.is_admitting(queue.id, led.end());
         Ok(Received { records, settings: queue.settings.clone(), has_more, bytes })
     }

@@ -470,7 +470,8 @@ impl Restorer {
 
         let mut targets = Vec::new();
         for id in &topics {
-            let topic = known.image.topic_by_id(id).ok_or_else(|| known.missing(*id))?;
+            let topic =
+                known.image.topic_by_id(id).ok_or_else(|| known.missing_topic_error(*id))?;
             if topic.restoring.is_none() {
                 // An earlier attempt may have finished this topic.
                 continue;

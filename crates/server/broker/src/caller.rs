@@ -495,7 +495,7 @@ impl Rights<'_> {
     fn check_topic(&self, action: Action, id: TopicId) -> Result<(), RouteError> {
         match self.name_of(id) {
             Some(name) => Ok(self.check_unnamed(action, name)?),
-            None if self.is_enforced() => Err(self.known.missing(id)),
+            None if self.is_enforced() => Err(self.known.missing_topic_error(id)),
             None => Ok(()),
         }
     }

@@ -195,7 +195,7 @@ impl Broker {
         if filter.is_all {
             let image = self.image();
             for topic in image.listed_topics() {
-                budget.after(topic.partitions.len()).await;
+                budget.consume(topic.partitions.len()).await;
                 topics.push(Ok(self.topic_view(&image, topic)));
             }
         } else {
@@ -204,7 +204,7 @@ impl Broker {
             for (name, result) in filter.names.iter().zip(results) {
                 topics.push(match result {
                     Ok(topic) => {
-                        budget.after(topic.partitions.len()).await;
+                        budget.consume(topic.partitions.len()).await;
                         Ok(self.topic_view(&self.image(), &topic))
                     }
                     Err(error) => Err(TopicMissing::Name { name: name.clone(), error }),
@@ -215,10 +215,12 @@ impl Broker {
             for id in &filter.ids {
                 topics.push(match known.image.topic_by_id(id) {
                     Some(record) => {
-                        budget.after(record.partitions.len()).await;
+                        budget.consume(record.partitions.len()).await;
                         Ok(self.topic_view(&known.image, record))
                     }
-                    None => Err(TopicMissing::Id { topic: *id, error: known.missing(*id) }),
+                    None => {
+                        Err(TopicMissing::Id { topic: *id, error: known.missing_topic_error(*id) })
+                    }
                 });
             }
         }

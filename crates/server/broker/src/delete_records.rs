@@ -132,7 +132,7 @@ impl Broker {
         if let Some(topic) = self.image().topic_by_id(&partition.topic) {
             // Count no bytes here. The bytes that are freed depend on when retention deletes the
             // leader's segments.
-            self.node.metrics.topic(topic).deleted(DeletionReason::Request, records, 0);
+            self.node.metrics.topic(topic).count_deleted(DeletionReason::Request, records, 0);
         }
     }
 

@@ -50,7 +50,7 @@ pub struct FetchCommand {
     /// backlog does not starve the others.
     pub first: usize,
     /// The client's memory quota, to which the response is charged.
-    pub share: FetchQuota,
+    pub quota: FetchQuota,
     /// Whether the response also lists the partitions that have nothing to report, so that it has
     /// one entry per position, in order. Kafka clients require this.
     pub lists_all: bool,
@@ -136,7 +136,7 @@ impl Broker {
             fetch.refresh_bounds();
             if fetch.has_work() {
                 let memory = &self.inner.fetch_memory;
-                let reserving = memory.reserve(&command.share, &mut permit, fetch.bytes_wanted());
+                let reserving = memory.reserve(&command.quota, &mut permit, fetch.bytes_wanted());
                 let reservation = command.deadline.timeout(self.clock(), reserving).await;
                 // Without more memory, the response has only what was read so far.
                 let Ok(Some(Reservation { permits, bytes_max })) = reservation else { break };
@@ -297,7 +297,7 @@ impl Broker {
             if let Some(topic) = known.image.topic_by_id(&partition.topic)
                 && bytes > 0
             {
-                self.node.metrics.topic(topic).fetched(bytes);
+                self.node.metrics.topic(topic).count_fetched(bytes);
             }
         }
     }

@@ -334,7 +334,8 @@ impl Broker {
         }
 
         let metrics = self.node.metrics.topic(topic);
-        let is_warning_due = metrics.expired(batch.record_count(), self.node.clock.monotonic());
+        let is_warning_due =
+            metrics.count_expired(batch.record_count(), self.node.clock.monotonic());
         if is_warning_due {
             tracing::warn!(
                 topic = %topic.name, partition = %route.partition.index, timestamp = %newest,

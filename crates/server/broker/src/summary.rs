@@ -112,7 +112,7 @@ impl Broker {
             .collect();
         for shard_groups in measured.values() {
             for (name, group) in shard_groups.iter() {
-                budget.after(1 + group.topics.len()).await;
+                budget.consume(1 + group.topics.len()).await;
                 let name = name.as_str();
                 let is_named = selection.groups.contains(name);
                 let is_reader =
@@ -137,7 +137,7 @@ impl Broker {
             if selection.is_all { image.listed_topics().collect() } else { named_topics };
         let mut topics = Vec::new();
         for topic in selected_topics {
-            budget.after(topic.partitions.len()).await;
+            budget.consume(topic.partitions.len()).await;
             if sees_topic(topic.name.as_str()) {
                 let is_named = selection.topics.contains(topic.name.as_str());
                 let series = if is_named { Series::Included } else { Series::Omitted };
@@ -191,7 +191,7 @@ impl<'a> Sampler<'a> {
         self.sample_traffic();
         let mut budget = YieldBudget::default();
         for topic in self.image.topics.values() {
-            budget.after(topic.partitions.len()).await;
+            budget.consume(topic.partitions.len()).await;
             self.sample_topic(topic, Series::Omitted);
         }
     }

@@ -83,7 +83,8 @@ impl RequestMemory {
     /// Awaits `admission`. In the meantime, the waiting request's `bytes` count toward the limit of
     /// its connection.
     pub(crate) async fn wait_for<T>(&self, bytes: usize, admission: impl Future<Output = T>) -> T {
-        let _queued_guard = self.connection.as_ref().map(|connection| connection.keep(bytes));
+        let _queued_guard =
+            self.connection.as_ref().map(|connection| connection.track_queued_request(bytes));
         admission.await
     }
 

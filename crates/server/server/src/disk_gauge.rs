@@ -92,7 +92,7 @@ impl DiskGauge {
         gauge!(REQUIRED).set(required as f64);
         gauge!(TOTAL).set(space.total as f64);
 
-        let new_state = self.consensus.disk_measured(free, required);
+        let new_state = self.consensus.record_disk_space(free, required);
         gauge!(STATE).set(state(space.free, required, self.consensus.disk().full().is_some()));
         match new_state {
             None => {}

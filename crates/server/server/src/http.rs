@@ -115,7 +115,7 @@ struct Client {
 
 impl Connected<IncomingStream<'_, MetricsPort>> for Client {
     fn connect_info(stream: IncomingStream<'_, MetricsPort>) -> Self {
-        Self { connection: stream.io().visitor().clone(), address: stream.io().peer_addr().ip() }
+        Self { connection: stream.io().handle().clone(), address: stream.io().peer_addr().ip() }
     }
 }
 

@@ -218,9 +218,9 @@ impl Survivors {
             format!("quipu recover: this was cluster {cluster}, which could not start any more\n");
 
         for Disk { local, .. } in &self.disks {
-            local.identity.keep(folder, METADATA_FILE, &metadata)?;
-            local.identity.keep(folder, REPORT_FILE, &report)?;
-            local.identity.keep(folder, REASON_FILE, reason.as_bytes())?;
+            local.identity.save_in_quarantine(folder, METADATA_FILE, &metadata)?;
+            local.identity.save_in_quarantine(folder, REPORT_FILE, &report)?;
+            local.identity.save_in_quarantine(folder, REASON_FILE, reason.as_bytes())?;
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::html;
 use quipu_client::{ErrorCode, GroupDescription, framework};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::groups::{in_full, positions};
+use quipu_insight::groups::{describe_with_all_partitions, positions};
 
 use super::{Change, Outcome, check_same_topic, check_typed_name, hidden, input, typed_name};
 use crate::parts::{self, Tone, row};
@@ -15,7 +15,7 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
-    let group = in_full(&viewer.admin, &viewer.name).await?;
+    let group = describe_with_all_partitions(&viewer.admin, &viewer.name).await?;
     let chosen_topic = viewer.text("topic");
     let mut topics = BTreeSet::from_iter(
         group.partitions.iter().map(|it| it.topic.as_str()).filter(|it| !it.is_empty()),

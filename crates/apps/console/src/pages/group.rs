@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use quipu_client::{GroupDescription, GroupMember, GroupPartition, TimestampMs, framework};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
-use quipu_insight::groups::{in_full, name, why};
+use quipu_insight::groups::{describe_with_all_partitions, explain_lag, name};
 use quipu_insight::summary::{GroupFigures, Summary};
 
 use super::{groups, transactions};
@@ -20,7 +20,7 @@ const MEMBERS_MAX: usize = 200;
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let url = Url::group(&viewer.name);
-    let group = match in_full(&viewer.admin, name).await {
+    let group = match describe_with_all_partitions(&viewer.admin, name).await {
         // A dead letter does not record whether its reader was a group or a queue.
         Err(error) if error.is_not_found() => {
             return Ok(Reply::Redirect(super::queues::by_name(viewer).await.ok_or(error)?));
@@ -199,7 +199,7 @@ fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) ->
             None => {
                 strong {
                     "No consumer reads " (name(worst))
-                    @if let Some(stuck) = why(group, worst) { ": " (stuck.why) }
+                    @if let Some(stuck) = explain_lag(group, worst) { ": " (stuck.why) }
                 }
                 p.muted {
                     "Start its service, or delete the group if it is no longer needed. "
@@ -217,7 +217,7 @@ fn partition_cells(group: &GroupDescription, partition: &GroupPartition) -> Vec<
         (Some(lag), None) => html! { (shown::number(lag)) },
         (None, _) => shown::unknown(),
     };
-    let stuck = if is_behind(partition) { why(group, partition) } else { None };
+    let stuck = if is_behind(partition) { explain_lag(group, partition) } else { None };
     let url = Url::topic(&partition.topic).with("partitions", partition.partition);
 
     row![

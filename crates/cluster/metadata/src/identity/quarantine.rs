@@ -128,7 +128,7 @@ impl Identity {
             self.delete_folder(&self.quarantine(), &folder)?;
 
             let previous = self.file().encode();
-            self.keep(&folder, VERSION_FILE, &previous)?;
+            self.save_in_quarantine(&folder, VERSION_FILE, &previous)?;
             rebuild = Some(Rebuild::Moving { folder });
         }
 

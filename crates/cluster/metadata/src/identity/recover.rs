@@ -92,7 +92,12 @@ impl Identity {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub fn keep(&self, folder: &str, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
+    pub fn save_in_quarantine(
+        &self,
+        folder: &str,
+        name: &str,
+        bytes: &[u8],
+    ) -> Result<(), IdentityError> {
         let disk = &*self.inner.disk;
         let folder = self.dir().join(QUARANTINE).join(folder);
         let path = folder.join(name);

@@ -77,7 +77,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
         bytes_max: bytes.1,
         deadline: Deadline::after(&clock, Duration::ZERO),
         first,
-        share: FetchQuota::default(),
+        quota: FetchQuota::default(),
         lists_all: false,
         waits_for_records: false,
         isolation: Isolation::Committed,

@@ -48,7 +48,7 @@ impl Broker {
             let image = self.image();
             let mut descriptions = Vec::with_capacity(image.topics.len());
             for topic in image.listed_topics() {
-                budget.after(topic.partitions.len()).await;
+                budget.consume(topic.partitions.len()).await;
                 descriptions.push((topic.name.to_string(), Ok(self.describe_record(topic))));
             }
             return descriptions;
@@ -57,7 +57,7 @@ impl Broker {
         let mut descriptions = Vec::with_capacity(names.len());
         for name in names {
             let topic = self.topic_named(name, deadline).await;
-            budget.after(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+            budget.consume(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
             descriptions.push((name.clone(), topic.map(|topic| self.describe_record(&topic))));
         }
         descriptions

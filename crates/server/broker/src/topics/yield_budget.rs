@@ -12,7 +12,7 @@ pub struct YieldBudget {
 
 impl YieldBudget {
     /// Adds `partitions` to the number described since the last yield, and yields at the limit.
-    pub async fn after(&mut self, partitions: usize) {
+    pub async fn consume(&mut self, partitions: usize) {
         self.partitions += partitions;
         if self.partitions >= PARTITIONS_MAX {
             self.partitions = 0;
@@ -30,7 +30,7 @@ mod tests {
     #[tokio::test]
     async fn others_run_between_every_thousand_partitions() {
         let mut budget = YieldBudget::default();
-        let mut is_break = |partitions| budget.after(partitions).now_or_never().is_none();
+        let mut is_break = |partitions| budget.consume(partitions).now_or_never().is_none();
         assert!(!is_break(1) && !is_break(998));
         assert!(is_break(1), "a thousand partitions have been described");
         assert!(!is_break(999));

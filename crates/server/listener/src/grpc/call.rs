@@ -172,7 +172,8 @@ pub(super) async fn serve(
     };
 
     // Until the request has its memory, it counts toward the limit of its connection.
-    let queued_guard = connection.as_ref().map(|connection| connection.keep(request_bytes));
+    let queued_guard =
+        connection.as_ref().map(|connection| connection.track_queued_request(request_bytes));
     if let Err(throttled) =
         quotas::admit_call(&context.caller, operation.quota(), request_bytes).await
     {
@@ -186,7 +187,7 @@ pub(super) async fn serve(
         && operation.read_only
         && let Some(connection) = &connection
     {
-        response_permit = Some(connection.turn().await);
+        response_permit = Some(connection.acquire_response_permit().await);
     }
     let mut long_poll_permit = None;
     if operation.long_poll
@@ -220,7 +221,7 @@ pub(super) async fn serve(
         && !operation.read_only
         && let Some(connection) = &connection
     {
-        response_permit = Some(connection.turn().await);
+        response_permit = Some(connection.acquire_response_permit().await);
     }
 
     let result = handled.or_else(fail);

@@ -143,7 +143,7 @@ fn parse_command(
         // Clients number their requests consecutively. Deriving `first` from the request id
         // therefore rotates the partition that is read first, so that no partition is starved.
         first: usize::try_from(request.request_id).unwrap_or_default(),
-        share: quota,
+        quota,
         lists_all: false,
         waits_for_records: false,
         isolation: Isolation::Committed,

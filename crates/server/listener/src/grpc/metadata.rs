@@ -25,7 +25,7 @@ pub(super) async fn handle(
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for lookup in metadata.topics {
-        yield_budget.after(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        yield_budget.consume(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(encode_topic(lookup));
     }
 

@@ -129,7 +129,7 @@ async fn describe(
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(descriptions.len());
     for (name, topic) in descriptions {
-        yield_budget.after(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        yield_budget.consume(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(match topic {
             Ok(topic) => encode_topic(&topic),
             Err(error) => v1::TopicDescription {

@@ -80,7 +80,7 @@ async fn exchange(
     stopping: &CancellationToken,
 ) -> Closed {
     let env = session.env();
-    let handle = stream.socket().visitor().clone();
+    let handle = stream.socket().handle().clone();
 
     let (input, output) = tokio::io::split(stream);
     let slots = Semaphore::new(IN_FLIGHT_MAX as usize);

@@ -55,7 +55,7 @@ pub(super) async fn handle(
                 Err(call.reject(ErrorCode::Malformed, message))
             }
         };
-        yield_budget.after(entries.as_ref().map_or(1, Vec::len)).await;
+        yield_budget.consume(entries.as_ref().map_or(1, Vec::len)).await;
         results.push(encode_result(resource, entries, request.include_synonyms));
     }
     DescribeConfigsResponse { results, ..Default::default() }

@@ -72,7 +72,7 @@ pub(super) async fn handle(
         deadline: Deadline::after(call.caller.clock(), Duration::from_millis(wait_ms.into())),
         // Kafka clients rotate their partitions themselves (KIP-74).
         first: 0,
-        share: quota.clone(),
+        quota: quota.clone(),
         lists_all: true,
         waits_for_records: true,
         isolation: isolation(request.isolation_level),

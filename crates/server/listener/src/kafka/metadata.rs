@@ -83,7 +83,7 @@ pub(super) async fn handle(
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for lookup in metadata.topics {
-        yield_budget.after(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        yield_budget.consume(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(match lookup {
             Ok(view) => encode_topic(call, &view, &live_nodes),
             Err(TopicMissing::Name { name, error }) => {

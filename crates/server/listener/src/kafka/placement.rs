@@ -168,7 +168,7 @@ pub(super) async fn list_moves(
     let mut yield_budget = YieldBudget::default();
     for view in metadata.topics {
         let Ok(view) = view else { continue };
-        yield_budget.after(view.partitions.len()).await;
+        yield_budget.consume(view.partitions.len()).await;
         let name = view.topic.name.to_string();
         let indexes = requested.as_ref().and_then(|requested| requested.get(&name));
         let partitions: Vec<_> = (0..)

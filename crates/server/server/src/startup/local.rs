@@ -244,7 +244,10 @@ impl Local {
             }
 
             let state = self.journal.group(*shard).state();
-            if let Err(why) = quipu_consensus::fits(&state, checkpoints.get(shard).copied()) {
+            if let Err(why) = quipu_consensus::check_journal_matches_checkpoint(
+                &state,
+                checkpoints.get(shard).copied(),
+            ) {
                 return Ok(if state.vote.is_none() {
                     OpenOutcome::JournalLost(format!(
                         "the journal is damaged: shard {shard}: {why}"
