@@ -79,7 +79,8 @@ pub fn with_decompressed<T>(
     bytes_max: usize,
     read: impl FnOnce(&[u8]) -> T,
 ) -> Result<T, DecompressError> {
-    /// A larger buffer is freed after use.
+    /// Maximum capacity of the buffer that a thread keeps for its next call. A larger buffer is
+    /// freed after use, so that one large batch does not hold memory for ever.
     const KEPT_BYTES_MAX: usize = 256 << 10;
     thread_local!(static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
 

@@ -1,9 +1,9 @@
 //! LZ4 frames, written in the form that Kafka's Java client reads: independent blocks of 64 KiB, no
 //! checksums, no content size.
 //!
-//! This module parses frames itself because the library's reader treats a frame without an end
-//! mark, or with an empty block, as complete. Frame checksums are skipped, because the batch
-//! checksum covers every byte.
+//! This module parses frames itself because `lz4_flex`'s reader treats a frame without an end mark,
+//! or with an empty block, as complete. Frame checksums are skipped, because the batch checksum
+//! covers every byte.
 
 use std::cell::Cell;
 
@@ -41,8 +41,8 @@ mod flag {
     pub(super) const INDEPENDENT_BLOCKS: u8 = 0x20;
 }
 
-/// Each thread reuses its table and its buffer. The library's frame writer would allocate and zero
-/// them for every frame, and copy its input.
+/// Compresses `plain` into one frame. Each thread reuses its hash table and its block buffer. The
+/// frame writer of `lz4_flex` would allocate and zero both for every frame, and copy its input.
 pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
     thread_local!(static STATE: Cell<Option<(CompressTable, Vec<u8>)>> = const { Cell::new(None) });
     let failed = |reason: String| CompressError { codec: CODEC, bytes: plain.len(), reason };
@@ -75,7 +75,8 @@ pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, Decompres
     Ok(output.finish())
 }
 
-/// Like [`decompress`], into an empty output with the same limit.
+/// Like [`decompress`], but writes to the caller's [`Output`], which must be empty and must have
+/// been created with `limit`.
 pub(super) fn decompress_into(
     stream: &[u8],
     output: &mut Output,

@@ -18,7 +18,8 @@ const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 const LEVEL: i32 = 3;
 /// Size of the first allocation for a frame that does not declare its size.
 const CAPACITY_MIN: usize = 64 << 10;
-/// An encoder grows with its input, so it is freed after an input that is larger than this.
+/// Maximum input size after which a thread keeps its encoder for the next call. An encoder's memory
+/// grows with its input, so it is freed after a larger one.
 const REUSE_BYTES_MAX: usize = 128 << 10;
 
 thread_local! {

@@ -23,8 +23,8 @@ pub const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(10);
 const OPENING_TIME_MIN: Duration = Duration::from_millis(500);
 /// How long after a rejection the port keeps reporting it as a problem.
 const REFUSAL_REPORT_WINDOW: Duration = Duration::from_secs(60);
-/// The port stops accepting while this many connections have been closed but still hold their
-/// descriptors.
+/// Maximum number of connections that have been closed but still hold their file descriptors. At
+/// this number, the port stops accepting until one of them has terminated.
 const ENDING_MAX: usize = 16;
 /// Maximum number of opening connections per port.
 const OPENING_MAX: usize = 256;
@@ -413,7 +413,8 @@ impl<S> Admission<S> {
     fn close(&mut self, id: Id, reason: Reason) {
         if let Some(waiting) = self.waiting.remove(&id) {
             if let Some(entry) = self.addresses.get_mut(&waiting.address) {
-                // The connection being closed is almost always the oldest.
+                // The connection being closed is almost always the oldest, so try the front of the
+                // queue before searching it.
                 if entry.waiting.front() == Some(&id) {
                     entry.waiting.pop_front();
                 } else {

@@ -13,7 +13,7 @@ use crate::unread_responses::UnreadResponses;
 /// Maximum number of bytes read from a connection before its first valid request. The rest stays in
 /// the kernel's buffer.
 const UNOPENED_BYTES_MAX: usize = 256 << 10;
-/// The capacity of a connection that has made a valid request.
+/// The number of bytes that a connection may read once it has made a valid request: no limit.
 pub(crate) const UNLIMITED_BYTES: usize = usize::MAX;
 
 /// Why a connection was closed or rejected.

@@ -10,7 +10,8 @@ use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::connection::Connection;
 
-/// How long a rejection waits for the request that it is meant for.
+/// How long the node waits for a client's request before it rejects the connection anyway. A gRPC
+/// client shows the reason of a rejection only for a request that it has already sent.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
 const PREFACE_BYTES: u64 = 24;
 /// An empty SETTINGS frame, which must be a server's first frame (RFC 9113 §3.4).

@@ -11,8 +11,9 @@ const PRIVATE_DOMAINS: [&str; 5] = ["localhost", "localdomain", "local", "intern
 #[derive(Clone, Debug, Default)]
 pub struct Hosts {
     names: Arc<[String]>,
-    /// Whether the requests of other machines are checked too. Only the operator knows all the names
-    /// that they use.
+    /// Whether `Host` is checked for all clients, and not only for those on a loopback address. It
+    /// is off until the operator lists host names, because the node cannot know the names under
+    /// which other machines reach it.
     checks_all_clients: bool,
 }
 
@@ -39,8 +40,9 @@ impl Hosts {
         Self { names: self.names.iter().cloned().chain(host.map(name_of)).collect(), ..self }
     }
 
-    /// A copy that checks requests from all addresses. A browser on the same machine does not reach
-    /// the published port of a container from a loopback address.
+    /// A copy that checks `Host` for all clients, and not only for those on a loopback address. In
+    /// a container, even a local browser's requests to a published port arrive from another
+    /// address.
     #[must_use]
     pub fn strict(&self) -> Self {
         Self { checks_all_clients: true, ..self.clone() }

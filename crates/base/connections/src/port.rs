@@ -88,7 +88,7 @@ impl Port {
     ) -> impl Stream<Item = io::Result<quipu_tls::Stream<Connection>>> + Send {
         futures::stream::unfold(self, async |mut port| Some((port.accept().await, port)))
             .map(move |connection| connection.start_http2(encryption.clone()))
-            // The port's limits bound the number of handshakes.
+            // No limit is needed here, because the port's limits bound the number of handshakes.
             .buffer_unordered(usize::MAX)
             .filter_map(|stream| std::future::ready(stream.map(Ok)))
     }

@@ -152,7 +152,7 @@ impl MessageTimeout {
 #[derive(Default)]
 struct Chunks {
     message: Message,
-    /// What tonic may see, in order.
+    /// The chunks that are ready to be passed to tonic, in order.
     released: VecDeque<Bytes>,
     /// The start of the incomplete message. It is a copy, because a slice would keep the whole read
     /// buffer of the connection.

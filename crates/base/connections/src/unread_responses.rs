@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 
 /// The width of an age bucket.
 pub(crate) const BUCKET_WIDTH: Duration = Duration::from_secs(10);
-/// A piece that is this many buckets old has been unread for at least 30 s.
+/// The age, in buckets, from which an unread piece counts as stuck. The piece may have been added
+/// at the very end of its bucket, so four buckets mean at least 30 s.
 const STUCK_AGE: usize = 4;
 /// Number of buckets in the ring. It is twice `STUCK_AGE`, so that an old piece is detected before
 /// the ring wraps around and makes it look new.

@@ -15,7 +15,7 @@ pub fn derive_operation_error(input: proc_macro::TokenStream) -> proc_macro::Tok
     syn::parse(input).and_then(expand).unwrap_or_else(Error::into_compile_error).into()
 }
 
-/// One match arm, for each of the two methods.
+/// One match arm for each of the generated methods, `classify` and `fields`.
 struct Arm {
     pattern: TokenStream,
     classify: TokenStream,
@@ -78,7 +78,7 @@ fn expand(mut input: DeriveInput) -> Result<TokenStream> {
     })
 }
 
-/// The `match` expression of each of the two methods.
+/// The `match` expressions that are the bodies of the generated methods `classify` and `fields`.
 fn match_expressions(value: &TokenStream, arms: &[Arm]) -> (TokenStream, TokenStream) {
     let classify = arms.iter().map(|Arm { pattern, classify, .. }| quote!(#pattern => #classify));
     let fields = arms.iter().map(|Arm { pattern, fields, .. }| quote!(#pattern => #fields));
@@ -174,8 +174,9 @@ fn field_expression(name: &Ident, value: &Expr, is_optional: bool) -> TokenStrea
     }
 }
 
-/// There is no implicit effect, because a caller repeats or abandons a write whose error has the
-/// effect `None`.
+/// The effect of one case, which either the case or its enum must state, but not both. There is no
+/// default: a caller assumes that a write with the effect `None` did not happen, so a forgotten
+/// effect could make it store the write twice.
 fn stated_effect(effect: Option<TokenStream>, effects: Effects, span: Span) -> Result<TokenStream> {
     let problem = match (effect, effects) {
         (Some(effect), Effects::PerCase) => return Ok(effect),

@@ -8,7 +8,8 @@
 use std::ops::Range;
 
 const VARIABLE: &str = "QUIPU_SEED";
-/// How many times its usual number of seeds a test may add to reach its coverage.
+/// Maximum number of extra seeds that a test may run to reach its coverage, as a multiple of its
+/// usual number of seeds.
 const EXTRA_FACTOR: u64 = 10;
 
 /// Returns `QUIPU_SEED`, or 0 if it is not set, and prints how to repeat the calling test.
@@ -41,7 +42,7 @@ pub fn seeds(offsets: Range<u64>) -> Seeds {
 pub struct Seeds {
     /// The remaining seeds that the test always runs.
     usual: Range<u64>,
-    /// The remaining seeds that it may add to reach its coverage.
+    /// The remaining extra seeds, which the test runs only until it has reached its coverage.
     extra: Range<u64>,
     usual_count: u64,
     first_offset: u64,

@@ -39,7 +39,7 @@ pub struct ClientFiles {
 #[derive(Debug)]
 pub struct ClientTls {
     files: ClientFiles,
-    /// From the last valid set of files.
+    /// The TLS configurations, built from the last set of files that was valid.
     current: ArcSwap<Configs>,
 }
 
@@ -155,7 +155,7 @@ impl PostgresTls {
     }
 }
 
-/// `protocols` are offered by ALPN.
+/// Runs the client's side of a TLS handshake with `host`, and offers `protocols` by ALPN.
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     config: &Arc<ClientConfig>,
     protocols: &[&[u8]],

@@ -142,8 +142,9 @@ impl Pem {
         Ok(roots)
     }
 
-    /// Like [`Self::roots`], without the CAs that these lists revoke and those that depend on them.
-    /// The verifier does not check a trusted CA against the lists.
+    /// Like [`Self::roots`], but omits each CA that `lists` revoke, and each CA that an omitted CA
+    /// has signed. This is needed because rustls does not check trusted CAs against revocation
+    /// lists.
     pub(crate) fn unrevoked_roots(
         &self,
         lists: &[CertificateRevocationListDer<'_>],
@@ -234,8 +235,8 @@ pub(crate) fn parse_revocation_list(der: &[u8]) -> Option<CertificateRevocationL
 
 /// Whether a list of the CA's issuer revokes the CA.
 fn is_revoked(ca: &Certificate, lists: &[CertificateRevocationList<'_>]) -> bool {
-    // A root does not revoke itself, but may have given its own serial number to another
-    // certificate.
+    // A self-signed CA does not revoke itself. If its serial number is in its own list, the entry
+    // means another certificate to which the CA gave that number.
     if ca.issuer == ca.subject {
         return false;
     }

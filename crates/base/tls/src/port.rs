@@ -123,11 +123,12 @@ struct Loaded {
     contents: Contents,
     /// The node's certificate, followed by the intermediate certificates that it depends on.
     chain: Vec<Certificate>,
-    /// `None` if the port has no CA.
+    /// Verifies the other side's certificate. `None` if the port has no CA.
     verifier: Option<Verifier>,
     revoked_count: usize,
     server_config: Arc<ServerConfig>,
-    /// Only the peer port dials.
+    /// The configuration for outgoing connections. `None` except for the peer port, which alone
+    /// dials.
     client_config: Option<Arc<ClientConfig>>,
 }
 
@@ -408,7 +409,8 @@ impl Contents {
 
         let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .with_crls(lists)
-            // Otherwise a CA without a list, such as a new one, would lock out all its clients.
+            // Accept certificates whose CA has no revocation list. Otherwise all clients of a new
+            // CA would be locked out.
             .allow_unknown_revocation_status();
         if !usage.requires_certificate() {
             builder = builder.allow_unauthenticated();
@@ -503,7 +505,8 @@ fn check_for_clients(
         ParsedCertificate::try_from(&certified_key.cert[0]).map_err(|error| error.to_string())?;
     for host in hosts {
         let name = server_name(host)?;
-        // Clients accept any name on a loopback address.
+        // Clients accept any name on a loopback address, so the certificate need not name a
+        // loopback host.
         let is_loopback = host == "localhost"
             || name.to_str().parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
         if !is_loopback && verify_server_name(&parsed, &name).is_err() {

@@ -11,7 +11,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use crate::Certificate;
 
 tokio::task_local! {
-    /// All connections share one verifier, which runs while their handshake is polled.
+    /// The certificate that was rejected in the handshake that is being polled. It is task-local,
+    /// because all connections share one verifier, which does not know which of them is calling.
     static REJECTED: Cell<Option<RejectedCertificate>>;
 }
 

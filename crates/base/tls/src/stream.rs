@@ -19,7 +19,8 @@ use tokio_rustls::TlsStream;
 use crate::certificate::Certificate;
 use crate::explain::{HandshakeError, with_remedy};
 
-/// rustls reads 4 KiB at a time, so without this buffer a record would take several system calls.
+/// Size of the buffer between the socket and rustls. rustls reads 4 KiB at a time, so without the
+/// buffer one TLS record would take several system calls.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The most data that one write encrypts. rustls's default of 64 KiB splits most batches.
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
@@ -82,7 +83,9 @@ struct Revocations {
     current: Cache<Arc<ArcSwap<Option<Verifier>>>, Arc<Option<Verifier>>>,
     /// The verifier against which this connection was last checked.
     checked: Arc<Option<Verifier>>,
-    /// The time of the handshake. At a later time, an expiry in the chain would hide a revocation.
+    /// The time of the handshake, as of which the chain is verified again after a reload. With the
+    /// current time, the verifier could report an expiry, which does not end the connection,
+    /// instead of a revocation, which does.
     opened_at: UnixTime,
 }
 
@@ -94,7 +97,8 @@ fn presented_certificate(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<
     let others = others.iter().filter_map(|der| Certificate::parse(der)).collect();
     let now = Timestamp::from_second(now.as_secs().cast_signed()).unwrap_or(Timestamp::MAX);
 
-    // The handshake has found a valid path, so it has not used a certificate that is not valid now.
+    // The chain expires as soon as any of its certificates does. Certificates that are not valid
+    // now are ignored, because the handshake has succeeded and so cannot have relied on them.
     let not_after = first
         .clone()
         .build_chain(others, now)
@@ -154,8 +158,9 @@ impl<S: AsyncRead> Stream<S> {
             ),
         });
 
-        // `checked` differs from the current verifier, so the first read checks again. The files
-        // may have been reloaded during the handshake.
+        // The files may have been reloaded during the handshake. So `checked` starts as a value
+        // that differs from every current verifier, which makes the first read verify the
+        // certificate again.
         let revocations = verifier.map(|verifier| Revocations {
             current: Cache::new(Arc::clone(verifier)),
             checked: Arc::default(),

@@ -76,8 +76,8 @@ pub const REDRIVE_GROUP: &str = "quipu-redrive-group";
 /// headers to an event that may already have had the maximum size.
 pub const REDRIVE_HEADER_BYTES_MAX: usize = 1 << 10;
 
-/// The settings of a new dead-letter topic. The cluster allows exactly these to a caller that only
-/// reads the source.
+/// The settings of a new dead-letter topic. A caller that may read the source topic can create its
+/// dead-letter topic without the permission `create`, but only with exactly these settings.
 #[must_use]
 pub fn topic_settings() -> [(&'static str, String); 3] {
     [

@@ -19,16 +19,17 @@ pub const PARTITIONS_MAX: usize = 2 * crate::limits::TOPIC_PARTITIONS_MAX as usi
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erasure {
-    /// Counts the erasures of a cluster from 1, without holes.
+    /// The number of the erasure. A cluster numbers its erasures consecutively, from 1.
     pub id: u64,
     pub requested_by: String,
     pub ticket: Option<String>,
     pub started: TimestampMs,
-    /// `None` while a replica may still have a record to erase.
+    /// When the erasure was completed. `None` while a replica may still have a record to erase.
     pub completed: Option<TimestampMs>,
     pub keys: KeyHashes,
     pub topics: BTreeMap<TopicId, ErasedTopic>,
-    /// Sorted by partition and node. A replica in which nothing was found has no entry.
+    /// What each node found, sorted by partition and node, because [`Self::range`] uses a binary
+    /// search. A replica in which nothing was found has no entry.
     pub findings: Vec<Finding>,
 }
 
@@ -37,7 +38,8 @@ pub struct Erasure {
 #[serde(deny_unknown_fields)]
 pub struct ErasedTopic {
     pub name: TopicName,
-    /// The end of each partition at the start. Later records are kept, whatever their key.
+    /// The end offset of each partition, by index, when the erasure started. Later records are
+    /// kept, whatever their key.
     pub ends: Vec<Offset>,
 }
 
@@ -48,7 +50,7 @@ pub struct Finding {
     pub partition: PartitionId,
     pub node: NodeId,
     pub records: u64,
-    /// The first and the last offset of those records.
+    /// The offsets of the first and the last record that the node found, if it found any.
     pub range: Option<(Offset, Offset)>,
     /// The number of batches that cannot be decoded, and are kept.
     pub undecodable: u64,

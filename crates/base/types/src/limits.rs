@@ -13,9 +13,11 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 pub const PRODUCE_REQUEST_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of a fetch response, regardless of the size requested.
 pub const FETCH_RESPONSE_BYTES_MAX: usize = 16 << 20;
-/// The number of search calls that a client keeps in flight. A node searches one page at a time, so
-/// more would only wait. Together their pages cost one second of quota, so that their debt does not
-/// end the fetch streams of the same principal.
+/// Maximum number of search calls that a client keeps in flight. A node searches one page at a
+/// time, so more calls would only wait.
+///
+/// A node also limits each page to one second of the caller's fetch quota divided by this number.
+/// Larger pages could exceed the quota so far that the same principal's fetch streams are ended.
 pub const SEARCH_CALLS_MAX: usize = 8;
 /// Maximum size of a gRPC message in either direction: the payload plus the fields around it.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = (16 << 20) + (1 << 20);
@@ -25,8 +27,8 @@ pub const REQUEST_PARTITIONS_MAX: usize = 10_000;
 pub const FETCH_WAIT_MS_MAX: u32 = 30_000;
 /// Maximum timeout of a produce request.
 pub const PRODUCE_TIMEOUT_MS_MAX: u32 = 300_000;
-/// Maximum number of headers per record. A header of 2 bytes needs 64 when it is decoded, so this
-/// limits the headers of a record to 4 MiB of memory, instead of 256 MiB.
+/// Maximum number of headers per record. A header that is encoded in 2 bytes takes 64 bytes once it
+/// is decoded. The limit keeps the decoded headers of a record within 4 MiB, instead of 256 MiB.
 pub const RECORD_HEADERS_MAX: usize = 65_536;
 /// Maximum number of records per batch. It bounds the work of a consumer that decodes the batch.
 pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
@@ -102,7 +104,7 @@ pub const TRANSACTION_TIMEOUT_MS_MAX: u32 = 3_600_000;
 pub const SUMMARY_NAMES_MAX: usize = 100;
 /// Number of values in a series of `Summary`. Nodes keep them in memory.
 pub const SUMMARY_POINTS: usize = 60;
-/// Time between two values of such a series.
+/// Time between two consecutive values in a series of `Summary`, in milliseconds.
 pub const SUMMARY_STEP_MS: i64 = 15_000;
 
 /// Maximum length of a group name, the same as for topic names in other systems.
@@ -143,7 +145,7 @@ pub const COORDINATOR_SLICES: u32 = 16;
 /// reused. Lower replica ids are node ids, which the metadata group uses as its replica ids.
 pub const REPLICA_ID_FIRST: u64 = 1 << 32;
 
-/// Maximum number of queues per topic. Each has state in every partition.
+/// Maximum number of queues per topic. Each queue keeps state in every partition of the topic.
 pub const TOPIC_QUEUES_MAX: usize = 100;
 /// Maximum number of queues per cluster. Every node holds their settings in memory.
 pub const CLUSTER_QUEUES_MAX: usize = 20_000;
@@ -163,7 +165,8 @@ pub const QUEUE_DELAY_MAX: Duration = Duration::from_hours(365 * 24);
 pub const QUEUE_CALL_ITEMS_MAX: usize = 1_000;
 /// Maximum size of the records of a `Receive`. The largest record fits.
 pub const QUEUE_RECEIVE_BYTES_MAX: usize = 8 << 20;
-/// Maximum wait time of `Wait` and `WaitSettled`, as for a fetch.
+/// Maximum wait time of the queue calls `Wait` and `WaitSettled`, in milliseconds. It stays below
+/// the idle timeouts of common proxies.
 pub const QUEUE_WAIT_MS_MAX: u32 = FETCH_WAIT_MS_MAX;
 /// Maximum length of a receiver's name, which the leader keeps for each lock.
 pub const QUEUE_RECEIVER_BYTES_MAX: usize = 64;
@@ -172,7 +175,8 @@ pub const QUEUE_RECEIVER_BYTES_MAX: usize = 64;
 pub const PARTITION_QUEUE_ENTRIES_MAX: usize = 40_000;
 /// Number of queue entries per shard at which admission stops. All of them are kept in memory.
 pub const SHARD_QUEUE_ENTRIES_MAX: usize = 1_000_000;
-/// Number of entries that a queue may always have in a partition, so that no queue stops another.
+/// Number of entries that each queue may have in a partition even if the partition or its shard is
+/// at its limit of entries. One queue with a large backlog therefore cannot stop the others.
 pub const QUEUE_ENTRIES_RESERVED: usize = 100;
 
 /// Maximum length of the name of a stream. It is part of the keys of the index.
@@ -194,7 +198,8 @@ pub const SCHEMA_REFERENCES_MAX: usize = 100;
 pub const REGISTRY_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of subjects. Their list fits in one response.
 pub const REGISTRY_SUBJECTS_MAX: usize = 20_000;
-/// Maximum number of versions in all subjects. A deletion reads all of them.
+/// Maximum number of schema versions in all subjects together. It bounds the work of a deletion,
+/// which reads all versions.
 pub const REGISTRY_VERSIONS_MAX: usize = 100_000;
 /// Maximum number of versions per subject, including soft-deleted ones. A transitive compatibility
 /// check compares all of them.

@@ -12,8 +12,9 @@ use crate::limits::TOPIC_NAME_BYTES_MAX;
 
 /// The prefix for internal topics of later releases.
 const RESERVED_PREFIX: &str = "__quipu";
-/// The audit log, two values of the label `topic` in metrics, and Kafka's internal topics, which a
-/// tool would otherwise create by reading them.
+/// Names that users cannot give to a topic. Besides the audit log, they are `__other` and
+/// `__unknown`, which metrics use as values of the label `topic`, and Kafka's internal topics,
+/// which a Kafka tool would otherwise create by reading them.
 const RESERVED: [&str; 5] =
     [TopicName::AUDIT, "__other", "__unknown", "__consumer_offsets", "__transaction_state"];
 

@@ -24,8 +24,8 @@ pub const DUE_HEADER: &str = "quipu-due";
 /// The header that the setting `types` selects by.
 pub const TYPE_HEADER: &str = "ce_type";
 
-/// The longest delay in a topic with this `retention-time`. The other half of the retention remains
-/// for handling the record.
+/// The longest delay that a record may have in a topic with this `retention-time`. It is at most
+/// half of the retention, so that the other half remains for handling the record.
 #[must_use]
 pub fn delay_max(retention: Option<Duration>) -> Duration {
     retention.map_or(QUEUE_DELAY_MAX, |time| QUEUE_DELAY_MAX.min(time / 2))
@@ -45,15 +45,15 @@ pub fn check_name(name: &str) -> Result<(), QueueError> {
 /// What an unsettled record waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryState {
-    /// A receiver.
+    /// The record can be delivered, and waits for a receiver.
     Ready,
-    /// A verdict.
+    /// A receiver holds the record's lock, and has not sent a verdict yet.
     Locked,
-    /// Its due time.
+    /// The record's due time has not arrived.
     Delayed,
-    /// The end of a pause.
+    /// The record waits for the end of the pause that follows a nack or a defer.
     Retrying,
-    /// An earlier record of its key.
+    /// The record waits until an earlier record with the same key is settled.
     Blocked,
 }
 
@@ -97,7 +97,8 @@ pub enum Handling {
     NotHandled,
     /// It is still in the queue.
     Pending,
-    /// It has left the queue, which no longer knows how.
+    /// The record is no longer in the queue, and it is too old for the queue to remember whether it
+    /// was acked, dead-lettered or cancelled.
     Unknown,
 }
 
@@ -110,7 +111,8 @@ pub type Queues = BTreeMap<String, Arc<QueueRecord>>;
 pub struct QueueRecord {
     pub id: QueueId,
     pub settings: QueueSettings,
-    /// Pairs of partition and offset, sorted.
+    /// The first offset to deliver in each partition, as sorted pairs of partition index and
+    /// offset. A partition that is not listed starts at 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     starts: Vec<(u32, u64)>,
 }
@@ -133,7 +135,8 @@ impl QueueRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum QueueChange {
-    /// Creates the queue if it is missing. It is new if it has this `id` afterwards.
+    /// Creates the queue, unless it exists. An existing queue keeps its id, so the caller has
+    /// created the queue if it has this `id` afterwards.
     Declare { id: QueueId, settings: BTreeMap<String, String>, starts: Vec<(u32, u64)> },
     /// Changes the given settings.
     Alter { settings: BTreeMap<String, String> },
@@ -166,7 +169,8 @@ impl QueueChange {
 
         let record = match (self, queues.get(name)) {
             (Self::Declare { settings, .. }, Some(old)) => {
-                // The queue stays as it is, but the settings must be valid for it.
+                // Declaring an existing queue changes nothing. It still fails if a setting is
+                // invalid, or differs from one that is fixed at creation.
                 old.settings.altered(topic.name, name, settings)?;
                 return Ok(());
             }

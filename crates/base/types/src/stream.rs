@@ -115,8 +115,9 @@ impl Head {
     }
 }
 
-/// The size at which a page for `events` ends. A node reserves that much memory before it knows
-/// their sizes, so a short read gets less than the limit, and many of them can run concurrently.
+/// Maximum size in bytes of the result of a read that requests `events` events. A node reserves
+/// this much memory before it knows the events' sizes. The limit is lower for few events, so that
+/// many short reads can run concurrently.
 #[must_use]
 pub fn page_bytes_max(events: usize) -> usize {
     const BYTES_PER_EVENT: usize = 64 << 10;
@@ -128,7 +129,7 @@ pub fn page_bytes_max(events: usize) -> usize {
 pub struct Entry<'a> {
     pub stream: &'a [u8],
     pub id: &'a [u8],
-    /// The head that the record gave to the stream.
+    /// The head of the stream directly after this record was appended.
     pub head: Head,
 }
 
@@ -176,7 +177,8 @@ pub struct Write {
     stream: String,
     expected: Expected,
     ids: Vec<String>,
-    /// Encoded, because a write may wait, and decoded headers can be thirty times as large.
+    /// The events to store. They are kept encoded, because a write may have to wait, and decoded
+    /// headers can take thirty times as much memory.
     events: ValidatedBatch,
     is_deletion: bool,
 }
@@ -285,7 +287,8 @@ impl Write {
     fn earlier_result(&self, head: Head, found: &[Option<(u64, Offset)>]) -> Option<Appended> {
         for &stored_event in found {
             let (revision, _) = stored_event?;
-            // A deletion can only repeat the final record, and an append only the other records.
+            // An equal id proves a retry only if the stored record is of the same kind. A deletion
+            // must match the record that deleted the stream, and an append must not.
             let is_final_record = head.is_deleted && revision == head.revision;
             if is_final_record != self.is_deletion {
                 return None;
@@ -297,7 +300,7 @@ impl Write {
         Some(Appended { first_revision, last_revision, offset, is_duplicate: true })
     }
 
-    /// The batch that follows the revision `head`.
+    /// Builds the batch that stores this write in a stream whose last revision is `head`.
     ///
     /// # Errors
     /// An event exceeds a limit of batches.

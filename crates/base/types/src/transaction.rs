@@ -21,7 +21,7 @@ pub struct TransactionKey {
 pub enum TransactionResult {
     /// None of its records and positions take effect.
     Abort,
-    /// All of them do.
+    /// All records and positions of the transaction take effect.
     Commit,
 }
 
@@ -36,7 +36,8 @@ pub struct Enlistment {
     pub coordinator: ShardId,
 }
 
-/// A command for a participant. Both may arrive late or more than once.
+/// A command from a transaction's coordinator to a participant. Any command may arrive late or more
+/// than once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ParticipantCommand {
@@ -56,8 +57,9 @@ impl TransactionKey {
     /// The size of the encoding.
     pub const BYTES: usize = 16;
 
-    /// Whether a transaction can have this key. `Deserialize` does not check that, because the
-    /// command that stages positions has the producer id that a client gave.
+    /// Whether the producer id is valid, that is, not negative. `Deserialize` must not check this,
+    /// because the replicated command that stages positions contains whatever producer id a client
+    /// sent.
     #[must_use]
     pub const fn is_valid(self) -> bool {
         self.producer.get() >= 0

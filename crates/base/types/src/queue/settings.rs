@@ -41,9 +41,9 @@ pub struct QueueSettings {
     pub max_deliveries: Option<u32>,
     /// The pause after the first nack. It doubles with each further one.
     pub first_pause: Duration,
-    /// The limit of that doubling.
+    /// The longest pause after a nack, at which the doubling of `first_pause` stops.
     pub longest_pause: Duration,
-    /// Fixed at creation.
+    /// Which records wait for each other. It cannot change after the queue is created.
     pub order: Order,
     /// The values of `ce_type` to deliver, or all records if it is empty. Fixed at creation.
     pub types: BTreeSet<String>,

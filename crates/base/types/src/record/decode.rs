@@ -148,8 +148,8 @@ impl IndexedRecords {
         let bytes = Bytes::copy_from_slice(&self.section[start..end]);
         let mut records = RecordsIter::new(self.header, bytes);
         records.index = i32::try_from(index).ok()?;
-        // The record was validated when it was indexed. Reading fails only for a gap, because it
-        // skips the gap and then misses the next record.
+        // The record was validated when it was indexed, so reading fails only if it is a gap: the
+        // iterator skips the gap, and finds no further record in the copy.
         let Ok(Some((_, record))) = records.read() else { return None };
         Some(record)
     }

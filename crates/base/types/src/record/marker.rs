@@ -47,7 +47,8 @@ impl ValidatedBatch {
         marker
     }
 
-    /// The page of a marker. `None` for a marker without one, and for any other batch.
+    /// The page of aborted ranges that a transaction marker stores. `None` if the marker has no
+    /// page, or the batch is not a marker.
     #[must_use]
     pub fn page(&self) -> Option<Bytes> {
         if !self.header().is_control() {

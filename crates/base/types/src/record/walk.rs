@@ -9,7 +9,7 @@ use crate::limits::RECORD_HEADERS_MAX;
 /// The attribute bit that marks a *gap*: a placeholder for a record that compaction removed.
 /// Persisted; never reuse.
 pub(super) const RECORD_IS_GAP: u8 = 0x01;
-/// The attributes of any other record.
+/// The attributes of a record that is not a gap.
 pub(super) const RECORD_NO_ATTRIBUTES: u8 = 0;
 /// The length of a key or a value that is null.
 pub(super) const NULL_LENGTH: i32 = -1;
