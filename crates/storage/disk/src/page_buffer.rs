@@ -11,7 +11,7 @@ pub const PAGE_BYTES: usize = 4096;
 pub struct PageBuffer {
     /// One page larger than needed, so that it contains a page boundary.
     memory: Vec<u8>,
-    /// Index of that boundary.
+    /// The index in `memory` of the page boundary at which the bytes start.
     start: usize,
     length: usize,
 }

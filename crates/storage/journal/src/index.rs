@@ -9,7 +9,7 @@ use quipu_types::{EntryId, LogIndex, Term};
 use crate::width::{to_u64, to_usize};
 use crate::{JournalFileId, JournalPosition};
 
-/// No journal file has this number.
+/// The value of `Slot::file` for an entry that is not written yet. File numbers start at 1.
 const UNWRITTEN: u64 = 0;
 
 /// One entry. It takes 32 bytes, so the index of a million entries uses 32 MB.

@@ -184,7 +184,8 @@ impl Preparer {
 
     /// Whether all files below `end` are erased or removed.
     pub(crate) fn has_cleared(&self, end: JournalFileId) -> bool {
-        // A spare is renamed before it is erased. The lock keeps that from starting meanwhile.
+        // A spare gets a higher number before it is erased, so during its preparation the directory
+        // looks cleared although it is not. Holding the lock keeps a preparation from starting.
         let state = self.state();
         if state.is_creating || state.has_failed {
             return false;

@@ -30,7 +30,7 @@ pub(crate) struct Shared {
 pub(crate) enum Expiry {
     /// The writer must continue in a clean file.
     Requested,
-    /// It has continued in this file, and earlier files still exist.
+    /// The writer has continued in this clean file, and earlier files still exist.
     Before(JournalFileId),
     Done,
 }

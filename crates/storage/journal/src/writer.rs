@@ -223,7 +223,8 @@ impl Writer {
         true
     }
 
-    /// Has no effect if there was a new request since `from` was read.
+    /// Changes the state of the expiry from `from` to `to`. If the state is no longer `from`, a new
+    /// request has arrived in the meantime, and is kept.
     fn advance_expiry(&self, from: Expiry, to: Expiry) {
         let mut expiry = self.shared.expiry.lock();
         if *expiry == from {

@@ -16,15 +16,17 @@ use crate::{KvError, Operation, WriteBatch};
 /// The size of RocksDB's write buffer. It is large enough for the checkpoint of a shard with a few
 /// thousand partitions. At most two such buffers exist.
 const WRITE_BUFFER_BYTES: usize = 8 << 20;
-/// The block cache is small, because rows are read only at startup.
+/// Size of RocksDB's block cache. It is small, because rows are read only at startup.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Maximum number of open table files. There are only a few.
 const OPEN_FILES_MAX: i32 = 64;
-/// The cache of an index. It also holds the Bloom filters, so it bounds the memory of any index.
+/// Size of the block cache of an `IndexTable`. The cache also holds the Bloom filters, so it bounds
+/// the memory of an index of any size.
 const INDEX_CACHE_BYTES: usize = 64 << 20;
-/// Enough for 16 GiB. A larger index reopens files.
+/// Maximum number of files that an `IndexTable` keeps open. It is enough for 16 GiB, and a larger
+/// index reopens files as needed.
 const INDEX_OPEN_FILES_MAX: i32 = 256;
-/// Gives about 1 % of false positives.
+/// Size of the Bloom filters, in bits per key. It gives about 1 % of false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 /// A stored key and its value.
@@ -62,7 +64,8 @@ impl Engine {
         let is_block_based = false;
         blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, is_block_based);
         blocks.set_cache_index_and_filter_blocks(true);
-        // Without partitions, a cache miss would read the filter of a whole file.
+        // Split each file's index and Bloom filter into blocks. Otherwise a cache miss would read
+        // the filter of a whole file.
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
 

@@ -19,9 +19,9 @@ use crate::Transactions;
 const VERSION: u8 = 1;
 /// The number of ranges in a full page.
 pub(crate) const PAGE_RANGES: usize = 1_000;
-/// The version, and the offset of the previous page.
+/// Size of a page's header: the version, and the offset of the previous page.
 const HEADER_BYTES: usize = 9;
-/// The producer id, the first offset and the offset of the marker.
+/// Size of one encoded range: the producer id, the first offset and the offset of the marker.
 const RANGE_BYTES: usize = 24;
 
 /// For each aborted transaction, its producer and first offset, and the offset of its marker.

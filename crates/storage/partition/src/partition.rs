@@ -166,9 +166,9 @@ impl Partition {
     ) -> Result<Result<Appended, AppendRefused>, StorageError> {
         let header = batch.header();
         let check = match self.producers.check(header) {
-            // The topic may have been created again during a transaction. After `UnknownProducer` a
-            // client aborts and continues, whereas librdkafka treats `NotInTransaction` as being
-            // fenced.
+            // If the topic was created again during a transaction, both checks fail.
+            // `UnknownProducer` takes precedence, because a client then aborts and continues,
+            // whereas librdkafka treats `NotInTransaction` as being fenced.
             Err(AppendRefused::UnknownProducer) => Err(AppendRefused::UnknownProducer),
             check => self.transactions.check(header).and(check),
         };
@@ -330,7 +330,8 @@ impl Partition {
                 published_progress.log_start() <= progress.log_start(),
                 "readers never see the log start fall"
             );
-            // Under the lock of the progress, so that readers get both from the same moment.
+            // Publish the transactions while the progress is locked, so that readers get both from
+            // the same moment.
             self.handle.transactions.publish(&self.transactions);
             let is_changed = *published_progress != progress;
             *published_progress = progress;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 use quipu_types::Offset;
 
-/// Streams that share a slot are appended to one at a time. Persisted; never change.
+/// Number of slots per partition. Each stream is hashed to a slot, and streams that share one are
+/// appended to one at a time. Persisted; never change.
 const SLOTS: u32 = 1_024;
 
 /// The position of a stream in its partition's table of last appends.

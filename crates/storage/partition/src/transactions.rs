@@ -34,7 +34,8 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
     open: BTreeMap<ProducerId, OpenTransaction>,
-    /// The page that is not full yet.
+    /// The most recently aborted transactions, which do not fill a page yet and so are not in the
+    /// log.
     aborted: Arc<Page>,
 }
 
@@ -47,7 +48,7 @@ impl Transactions {
         &self.aborted
     }
 
-    /// Tests use this to inject a bug.
+    /// Clears the record of aborted transactions. Tests use this to inject a bug.
     pub(crate) fn forget_aborted(&mut self) {
         self.aborted = Arc::default();
     }
@@ -194,7 +195,7 @@ impl Transactions {
             return None;
         }
 
-        // The empty state is never encoded.
+        // `encode` never writes the empty state, so bytes that decode to it are invalid.
         let transactions = Self { open, aborted };
         if transactions == Self::default() { None } else { Some(transactions) }
     }

@@ -30,8 +30,8 @@ use crate::recovery::{self, Recovered};
 use crate::view::Shared;
 use crate::window::to_usize;
 
-/// While a write is in flight, a log buffers this many times its usual bytes. Beyond that, appends
-/// wait for the disk.
+/// While a background write is in flight, a log buffers up to this multiple of
+/// `write_threshold_bytes`. Beyond that, appends wait for the disk.
 const BACKLOG_WRITES: u64 = 4;
 /// Number of bytes at the start of a stored batch that are set on append.
 const PREFIX_BYTES: usize = 16;
@@ -379,7 +379,8 @@ impl SegmentLog {
         assert!(base >= self.end().next, "a reset must not move the log end backwards");
         self.finish_write_or_log();
 
-        // In one statement, the two read locks would overlap, and deadlock with a waiting writer.
+        // Keep these two statements separate. Each takes the read lock of `active`, and holding it
+        // twice would deadlock with a waiting writer.
         let written_bytes = self.active.read().written_bytes;
         let unwritten_bytes = self.unwritten_bytes();
         if written_bytes > 0 {

@@ -66,7 +66,8 @@ pub struct Repair {
     damaged: Arc<Sealed>,
     /// Whether the next batch is the first of the log, and so may begin before `next`.
     is_at_log_start: bool,
-    /// Whether records of the copy are erased. The damaged segment may still have them.
+    /// Whether the copy has gaps from erased records. The damaged segment may still have those
+    /// records, so the sizes of the two cannot be compared.
     has_gaps: bool,
     rewrite: Rewrite,
     next: Offset,
@@ -153,8 +154,9 @@ impl Repair {
 
         let old = self.rewrite.old();
         let found = self.rewrite.bytes();
-        // A segment too damaged to have a known largest timestamp may also be truncated, so skip
-        // the size check.
+        // The copy must have the size of the damaged segment, with two exceptions. A segment too
+        // damaged to have a known largest timestamp may also be truncated. And a copy with gaps
+        // lacks erased records that the segment may still have.
         if old.max_timestamp.is_some() && !self.has_gaps && found != old.bytes {
             return Err(RepairError::Size { expected: old.bytes, found });
         }

@@ -14,7 +14,7 @@ use crate::active::Active;
 use crate::reader::SegmentReader;
 use crate::sealed::Sealed;
 
-/// A base offset that no segment has.
+/// The value of `to_seal` while no segment must be sealed. No segment has this base offset.
 const NO_SEGMENT: u64 = u64::MAX;
 
 /// The sealed segments in order, and the active one.
@@ -80,7 +80,8 @@ pub(crate) struct Shared {
     /// The base offset of an active segment that must be sealed regardless of its size, or
     /// [`NO_SEGMENT`].
     to_seal: AtomicU64,
-    /// Shared with each [`Hold`] on the log.
+    /// Each [`Hold`] on the log has a clone of this `Arc`, so its reference count shows whether any
+    /// exists.
     held: Arc<()>,
     /// See [`SegmentReader::damaged_at_open`].
     pub(crate) damaged_at_open: Vec<Offset>,

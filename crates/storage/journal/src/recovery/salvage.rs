@@ -205,7 +205,8 @@ impl SalvageScan {
             let last_missing = last_known
                 .max(self.last_damaged_entries.get(shard).copied())
                 .filter(|index| index.get() >= first_missing);
-            // A later entry of the Raft group ends the doubt, because a loss then shows as a gap.
+            // An unidentified damaged frame may have been this Raft group's last entry. If the
+            // group has a later entry, there is no doubt, because a lost entry would show as a gap.
             let is_doubted =
                 self.doubted.get(shard).is_some_and(|last_at_damage| last_known <= *last_at_damage);
             if last_missing.is_some() || is_doubted {
@@ -290,7 +291,8 @@ struct Output {
 impl Output {
     fn put(&mut self, meta: FrameMeta, payload: &Payload) {
         let byte = self.written_bytes + self.encoder.bytes();
-        // The file is flushed only once, at its end.
+        // Each frame records how far the file is durable. That is always 0 here, because the file
+        // is flushed only after its last frame.
         let durable_end = 0;
         self.encoder.push(meta, payload, JournalPosition { file: self.id, byte }, durable_end);
     }

@@ -55,7 +55,8 @@ impl DamagedTail {
     /// The frames that may once have been complete.
     pub(crate) fn ambiguous(&self) -> Vec<Ambiguous> {
         let mut frames = Vec::new();
-        // A frame whose payload checksum is wrong has its full length.
+        // If only the payload's checksum is wrong, the frame has its full length. It may then have
+        // been written completely and damaged later.
         if let Some(header) = &self.bad_header
             && matches!(self.damage, Damage::Payload { .. })
         {
@@ -93,7 +94,8 @@ fn scan(bytes: &[u8], file: JournalFileId, from: u64) -> ScannedFrames {
     let mut intact = Vec::new();
     let mut has_broken = false;
     let mut at = to_usize(from);
-    // Every start scans the unused rest of a file, so the usual step calls no function.
+    // This loop runs over the unused rest of a file at every start. Comparing the first byte
+    // separately avoids a function call at almost every position.
     while at + HEADER_BYTES <= bytes.len() {
         if bytes[at] == MAGIC[0] && bytes[at..].starts_with(&MAGIC) {
             if let Ok(frame) = Frame::read(bytes, file, to_u64(at)) {
