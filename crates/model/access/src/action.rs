@@ -115,7 +115,8 @@ pub struct Permission {
 }
 
 impl Permission {
-    /// Whether this is `create` without a name, which a caller tests before it has chosen one.
+    /// Whether this is `create` without a topic name. It asks whether the caller may create any
+    /// topic at all, before a name has been chosen.
     #[must_use]
     pub fn is_any_create(&self) -> bool {
         self.action == Action::Create && self.name.is_empty()
@@ -145,7 +146,7 @@ impl fmt::Display for Permission {
         }
 
         f.write_str(":")?;
-        // The name comes from a client, so it must not be able to forge a line in a log.
+        // Escape the name. It comes from a client, which could otherwise forge a line in a log.
         for character in self.name.chars() {
             if character.is_control() {
                 write!(f, "{}", character.escape_default())?;

@@ -21,7 +21,8 @@ use crate::{
 const USERS_MAX: usize = 10_000;
 const ROLES_MAX: usize = 1_000;
 const TOKENS_MAX: usize = 20_000;
-/// Users may create their own tokens, so one user must not be able to fill the table.
+/// Maximum number of API tokens per user. Users may create their own tokens, so without this limit
+/// one user could fill the cluster's table of tokens.
 const USER_TOKENS_MAX: usize = 100;
 const ROLE_NAME_BYTES_MAX: usize = 128;
 
@@ -229,7 +230,8 @@ impl Directory {
                 check_limit(self.users.len(), USERS_MAX, "users")?;
             }
             Change::SetDisabled(name, is_disabled) => {
-                // The holder of a JWT can have rights without being a user.
+                // The holder of a JWT can have rights without an entry in `users`. To disable it,
+                // first create the entry.
                 if is_disabled && self.issuer_of(&name).is_some() {
                     self.users.entry(name.clone()).or_default();
                     check_limit(self.users.len(), USERS_MAX, "users")?;
@@ -277,7 +279,8 @@ impl Directory {
 
     fn add_token(&mut self, id: TokenId, token: TokenRecord) -> Result<(), InvalidAccess> {
         if let Some(known) = self.tokens.get(&id) {
-            // This is a retry, unless two random ids are equal.
+            // The same id with the same digest is a retry. With another digest, two random ids have
+            // collided.
             if known.digest == token.digest {
                 return Ok(());
             }

@@ -144,7 +144,8 @@ impl Grants {
         if let Some((rule, why)) = ambiguous_rule {
             format!("; the rule {rule} does not apply, because {why}")
         } else if *action == Action::Describe {
-            // Clients look a topic up before they use it, so this is the first denial they see.
+            // Clients describe a topic before they use it, so a caller that lacks `publish` or
+            // `subscribe` is denied `describe` first. Name the permissions that it probably needs.
             format!("; publish:{name} and subscribe:{name} each include it")
         } else if *action == Action::Create && self.judge_dead_letter_topic(name).is_allowed() {
             "; subscribe allows only creating the dead-letter topic of an existing topic, without \
@@ -175,7 +176,8 @@ impl Grants {
         }
 
         if action == Action::Describe {
-            // Name the deny rule that removed the action with which `describe` would come.
+            // Every action on a topic includes `describe`. If the caller would have one of them but
+            // for a deny rule, report that rule as the reason.
             for (allow_rule, _) in self.allow_rules() {
                 if allow_rule.action.is_on_topics()
                     && allow_rule.covers(self.placeholders(), target)
@@ -207,8 +209,9 @@ impl Grants {
             }
         }
 
-        // Dead letters are copies of events, so a deny rule on reading or seeing a topic covers
-        // them too. No topic has a longer name, and the limit bounds the recursion.
+        // Dead letters are copies of events, so a rule that denies `subscribe` or `describe` on `T`
+        // also denies it on `T.dlq`. The check of the length bounds the recursion for a name with
+        // many suffixes, and excludes no valid topic name.
         if matches!(action, Action::Subscribe | Action::Describe)
             && let Target::Name(name) = target
             && name.len() <= TOPIC_NAME_BYTES_MAX
@@ -244,8 +247,9 @@ impl Grants {
         use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
 
         match (rule.action, action) {
-            // Without the next two cases, a missing rule would show only when the first dead letter
-            // stops a service, or when it starts to consume.
+            // `subscribe:T` includes publishing to `T.dlq`, and joining the group that is named
+            // after the principal. As separate rules they would be easy to forget, which would show
+            // only at a service's first dead letter, or when it starts to consume.
             (Subscribe, Publish) => self.reads_source(rule, target),
             (Subscribe, Join) => self.is_own_group(target),
             (Subscribe, Describe) => {

@@ -21,11 +21,12 @@ mod tests;
 /// How far the clocks of issuer and node may differ.
 const LEEWAY_MS: i64 = 30_000;
 const GROUPS_MAX: usize = 1_000;
-/// `crit` names extensions that must be understood. The others offer keys that the sender chose.
+/// The header fields for which a JWT is rejected. `crit` names extensions that the verifier must
+/// understand. `jku`, `x5u` and `jwk` offer verification keys that the sender has chosen.
 const REJECTED_HEADERS: [&str; 4] = ["crit", "jku", "x5u", "jwk"];
 /// The claims in which Keycloak, Amazon Cognito and others name the type of a token.
 const TYPE_CLAIMS: [&str; 2] = ["typ", "token_use"];
-/// The values of these claims that an access token may have, in lower case.
+/// The values that an access token may have in [`TYPE_CLAIMS`], in lower case.
 const ACCESS_TYPES: [&str; 5] = ["bearer", "access", "access_token", "at+jwt", "jwt"];
 /// The usual claims with scopes. Microsoft Entra ID and Okta use the second.
 const SCOPE_CLAIMS: [&str; 2] = ["scope", "scp"];
@@ -162,7 +163,8 @@ impl Jwt {
             )));
         }
 
-        // The provider relies on the proof of the key, which a node does not check (RFC 9449 §7.2).
+        // The claim `cnf` binds the JWT to a key, whose possession the sender must prove (RFC 9449
+        // §7.2). A node does not check that proof, so it must reject the JWT.
         if self.claim("cnf").is_some() {
             return Err(rejected("the JWT is bound to a key (claim cnf): request a bearer token"));
         }
@@ -258,7 +260,8 @@ impl Jwt {
             self.claim(name).is_some_and(|value| !value.as_str().is_some_and(is_access_type))
         };
 
-        // The access tokens of some providers, such as Dex, cannot be told from their ID tokens.
+        // The access tokens of some providers, such as Dex, look exactly like ID tokens. An
+        // operator accepts them by requiring `at_hash`, a claim of ID tokens.
         let wants_id_tokens = issuer.required_claims.iter().any(|value| value == "at_hash");
 
         let evidence = if self.media_type.ends_with("+jwt") && !self.media_type.ends_with("at+jwt")
@@ -283,7 +286,9 @@ impl Jwt {
             return Some(name);
         }
 
-        // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
+        // A `nonce` usually indicates an ID token, but Keycloak before version 25 and Azure AD B2C
+        // copy it into access tokens. So it counts only if nothing marks the JWT as an access
+        // token.
         let is_marked_as_access_token = self.media_type.ends_with("at+jwt")
             || TYPE_CLAIMS.into_iter().any(has_claim)
             || SCOPE_CLAIMS.into_iter().any(has_claim);
@@ -350,7 +355,9 @@ impl Jwt {
         let subject = required_text("sub")?;
         let name = required_text(claim)?;
 
-        // Many issuers let a person enter any address or number, and some copy it to other claims.
+        // Many issuers let a person enter any email address or phone number, and some copy it to
+        // other claims. A name from that source must be verified, or anyone could take another
+        // person's name.
         for (contact, typical_character) in [("email", '@'), ("phone_number", '+')] {
             let flag = format!("{contact}_verified");
             let is_contact_claim = claim.to_ascii_lowercase().ends_with(contact);
@@ -361,7 +368,8 @@ impl Jwt {
 
             let resembles_contact = match required_text(contact) {
                 Ok(address) => address.eq_ignore_ascii_case(name),
-                // Without the claim, only the form of the name can show that it is a copy.
+                // The JWT has no address or number to compare with, so guess from the `@` or `+` in
+                // the name.
                 Err(_) => name.contains(typical_character),
             };
             let is_copy = flag_value.is_some() && name != subject && resembles_contact;
@@ -398,8 +406,9 @@ impl Jwt {
         tenant.map(Some).map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
 
-    /// Scopes that name no action, such as `openid`, are for other programs. A malformed rule is not
-    /// skipped, because a JWT without scopes is not limited at all.
+    /// The rules in the JWT's scopes. Scopes that name no action, such as `openid`, are for other
+    /// programs and are skipped. A malformed rule is an error: skipping it could leave no scopes,
+    /// and a JWT without scopes is not limited at all.
     fn scopes(&self, issuer: &Issuer) -> Result<Vec<Rule>, InvalidJwt> {
         let [claim, second_claim] =
             SCOPE_CLAIMS.map(|usual| non_empty_or(&issuer.scope_claim, usual));
@@ -451,7 +460,8 @@ fn without_scope_prefix<'a>(scope: &'a str, audiences: &[String]) -> &'a str {
 }
 
 fn names_action(scope: &str) -> bool {
-    // The action `backup` takes no name, and other programs have scopes such as `backup:read`.
+    // A scope such as `backup:read` belongs to another program. It cannot be a rule, because
+    // Quipu's action `backup` takes no name.
     if scope.starts_with("backup:") {
         return false;
     }

@@ -14,9 +14,10 @@ use serde_json::Value;
 use crate::InvalidAccess;
 
 const KEYS_MAX: usize = 1_000;
-/// Limits the signature checks for a JWT that does not name exactly one key.
+/// Maximum number of keys that are tried for one JWT. It bounds the work for a JWT that does not
+/// name exactly one key.
 const ATTEMPTS_MAX: usize = 4;
-/// 2048 to 8192 bits.
+/// The accepted sizes of an RSA modulus in bytes, which are 2048 to 8192 bits.
 const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const COORDINATE_BYTES: usize = 32;
 /// The first byte of an uncompressed point (SEC 1 §2.3.3).
@@ -158,7 +159,7 @@ impl Key {
     fn parse(key: &Value) -> Option<Self> {
         let text = |name: &str| key.get(name).and_then(Value::as_str);
         let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-        // Some issuers add the sign byte of a two's complement number.
+        // Strip leading zeros, because some issuers add the sign byte of a two's complement number.
         let number = |name: &str| {
             bytes(name).map(|it| it.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>())
         };

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Claims, InvalidAccess, Principal};
 
-/// One for each user.
+/// Maximum number of quotas in a cluster. It is enough to give each user its own.
 const QUOTAS_MAX: usize = 10_000;
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
@@ -130,13 +130,13 @@ impl From<QuotaTarget> for String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Quota {
-    /// In bytes per second.
+    /// The limit on produce requests, in bytes per second.
     pub publish: Option<u64>,
-    /// In bytes per second.
+    /// The limit on fetched batches, in bytes per second.
     pub fetch: Option<u64>,
-    /// In requests per second.
+    /// The limit on requests per second.
     pub requests: Option<u64>,
-    /// In open connections.
+    /// The limit on open connections.
     pub connections: Option<u64>,
 }
 
@@ -222,7 +222,7 @@ impl Quotas {
 /// Rates are in units per second and above 0. Times are those of a monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Bucket {
-    /// In billionths of a unit. Negative for a debt.
+    /// What the bucket holds, in billionths of a unit. It is negative while there is a debt.
     balance: i128,
     rate: u64,
     updated_at: Duration,

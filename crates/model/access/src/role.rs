@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Rule;
 
-/// Limits the rules of a role, the roles of a user, and the scopes of a token.
+/// Maximum number of rules in a role, of roles of a user, and of scopes of a token.
 pub(crate) const LIST_MAX: usize = 100;
 
 /// The roles that every cluster has. They cannot be changed.

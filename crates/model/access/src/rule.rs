@@ -77,7 +77,8 @@ impl Rule {
         }
         match self.parts.as_slice() {
             [Part::Text(text)] => !TopicName::is_reserved(text),
-            // A placeholder could complete a reserved name.
+            // All reserved names start with `__`, and the value of the placeholder that follows
+            // could complete one, as in `__{user}`.
             [Part::Text(text), ..] => !text.starts_with("__"),
             [] | [Part::User | Part::Tenant, ..] => true,
         }
@@ -163,7 +164,9 @@ impl Rule {
         if matches_name { Some(why) } else { None }
     }
 
-    /// Whether `*` or another placeholder follows a placeholder, so that its value has no end.
+    /// Whether a placeholder is directly followed by `*` or another placeholder. A name then does
+    /// not show where the placeholder's value ends: for the user `ana`, `{user}*` would also cover
+    /// the names of `anabel`.
     fn lacks_separator(&self) -> bool {
         (self.is_prefix && self.parts.last().is_some_and(Part::is_placeholder))
             || self.parts.windows(2).any(|pair| pair.iter().all(Part::is_placeholder))

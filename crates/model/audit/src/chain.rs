@@ -9,7 +9,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::record::{Record, rfc3339};
 
-/// More ranges continue in the next record, so that a line stays below `LINE_BYTES_MAX`.
+/// Maximum number of offset ranges in one record. Further ranges go into additional records, so
+/// that each line stays below `LINE_BYTES_MAX`.
 const RANGES_MAX: usize = 1000;
 
 /// A chain id, a hash or a head is not well-formed.

@@ -15,7 +15,8 @@ use crate::record::{Record, rfc3339};
 /// The number of hashes in one line, which keeps it below `LINE_BYTES_MAX`.
 const DIGESTS_MAX: usize = 1000;
 
-/// What the exporter says about an export. No chain covers it.
+/// What the exporter says about an export. It is not part of any hash chain, so verification cannot
+/// confirm it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The id of the cluster.
@@ -35,7 +36,8 @@ pub struct Header {
     pub remarks: Vec<String>,
 }
 
-/// An event that has the correlation id, according to the exporter. No chain covers it.
+/// An event that has the correlation id, according to the exporter. It is not part of any hash
+/// chain, so verification cannot confirm it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Event {
     /// The name of its topic.
@@ -76,9 +78,9 @@ pub(crate) enum Entry {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Omitted {
     pub(crate) chain: ChainId,
-    /// The number of the first.
+    /// The number of the first omitted record in its chain.
     pub(crate) seq: u64,
-    /// The hash of the record before the first.
+    /// The hash of the record that precedes the first omitted one.
     pub(crate) prev: Hash,
     pub(crate) digests: Vec<Hash>,
 }
@@ -172,7 +174,9 @@ impl Writer {
         }
 
         self.heads.insert(chain, line.head().anchor());
-        // After a defect, a new line starts, so that verification finds the defect in the export too.
+        // An `Omitted` entry implies that its records follow each other. A record that does not
+        // follow its predecessor therefore starts a new entry, so that the defect stays visible in
+        // the export.
         let is_next = last.is_some_and(|last| last.seq + 1 == seq && last.hash == prev);
         let can_extend_omitted = self
             .omitted

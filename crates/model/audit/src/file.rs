@@ -12,9 +12,10 @@ use crate::line::{InvalidLine, Line, VERSION};
 use crate::report::{Finding, Problem, Report};
 use crate::verify::Verifier;
 
-/// As many as one search returns.
+/// Maximum number of events that an export may list, which is as many as one search returns.
 const EVENTS_MAX: usize = 100_000;
-/// An event of a real export has a topic name, a UUID and two attributes of 512 bytes.
+/// Maximum length of the line of one event in an export. A genuine event is shorter: it has a topic
+/// name, a UUID and two attributes of up to 512 bytes.
 const EVENT_BYTES_MAX: usize = 8192;
 
 /// Checks the lines of a file. A file cannot show why a chain starts after its first record, so that
@@ -35,8 +36,9 @@ pub struct FileVerifier {
 }
 
 impl FileVerifier {
-    /// `heads` come from outside the file. Plain records must reach all of them. In an export, they
-    /// must cover every record with content, unless there are none.
+    /// Creates a verifier that compares a file with `heads`, which come from outside the file. A
+    /// file of plain records must reach every head. In an export, each record with content must be
+    /// at or before a head of its chain, unless `heads` is empty.
     #[must_use]
     pub fn new(heads: impl IntoIterator<Item = Anchor>) -> Self {
         // Retention may have deleted any record that precedes the file.
@@ -142,7 +144,8 @@ impl FileVerifier {
             }
         }
 
-        // A repeat is not checked against its neighbors, and the writer skips all repeats.
+        // The writer of an export skips repeated records, so a repeat was added later. It must be
+        // reported here, because `Verifier` does not check a repeat against its neighbors.
         if self.verifier.repeats() > 0 {
             self.report_damage("it has a record twice");
         }
@@ -170,7 +173,8 @@ impl FileVerifier {
             }
             Entry::Export { .. } | Entry::Event(_) => return Err(misplaced()),
             Entry::Omitted(omitted) => self.add_omitted(omitted, position)?,
-            // Such a head is reported and not stored, so there are never more heads than chains.
+            // The head of a chain without records is reported at once and not stored. The limit on
+            // chains thus also bounds `export_heads`.
             Entry::Head(head) if !self.verifier.has_records_of(head.chain) => {
                 self.verifier.require_up_to(head.chain, head.seq);
             }

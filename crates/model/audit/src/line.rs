@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{ChainId, Hash, Head};
 use crate::record::Record;
 
-/// No line is longer, without its line end.
+/// Maximum length of a stored line in bytes, without its line end.
 pub const LINE_BYTES_MAX: usize = 256 * 1024;
 
 pub(crate) const VERSION: u32 = 1;

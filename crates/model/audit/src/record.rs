@@ -5,9 +5,11 @@ use std::fmt;
 use quipu_types::TimestampMs;
 use serde::{Deserialize, Serialize};
 
-/// A longer text is cut, so that a caller cannot fill the log with one name.
+/// Maximum length of a text field other than `detail`. A longer text is cut, so that a caller
+/// cannot fill the log with one long name.
 const TEXT_BYTES_MAX: usize = 1024;
-/// `detail` may list the rules of a role.
+/// Maximum length of the field `detail`. It is larger than [`TEXT_BYTES_MAX`], because the field
+/// may list the rules of a role.
 const DETAIL_BYTES_MAX: usize = 8192;
 
 /// What a record is about.
@@ -34,7 +36,7 @@ pub enum Kind {
     Lost,
 }
 
-/// How an act ended.
+/// How an audited operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
@@ -59,14 +61,14 @@ pub struct OffsetRange {
     pub end: u64,
 }
 
-/// One act, or several merged ones. No field may hold a secret. Fields without a value are not
-/// stored.
+/// The record of one audited operation, or of several that were merged. No field may hold a secret.
+/// Fields without a value are not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// When it was recorded, by the node's clock.
     #[serde(with = "rfc3339")]
     pub time: TimestampMs,
-    /// For merged acts, when the first of them happened.
+    /// If several operations were merged into this record, when the first of them happened.
     #[serde(default, with = "rfc3339::optional", skip_serializing_if = "Option::is_none")]
     pub since: Option<TimestampMs>,
     /// What it is about.
@@ -100,10 +102,10 @@ pub struct Record {
     /// The trace id of the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
-    /// What was changed, or why the act failed.
+    /// What was changed, or why the operation failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
-    /// The number of merged acts or lost records.
+    /// The number of merged operations or lost records.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,
     /// The name of the topic that `ranges` refer to.

@@ -59,7 +59,7 @@ pub struct Finding {
     pub chain: Option<ChainId>,
     /// The number of the first record concerned, or 0 without a chain.
     pub first: u64,
-    /// The number of the last.
+    /// The number of the last record concerned.
     pub last: u64,
     /// Where it was noticed, such as `line 7`, or why a line is unreadable.
     pub detail: Option<String>,

@@ -10,10 +10,12 @@ use crate::line::Line;
 use crate::record::{Kind, Record};
 use crate::report::{ChainSummary, Finding, Problem, Report};
 
-/// A repeat is recognized among this many most recent records. A node repeats at most the records in
-/// its local file, of which the default of 64 MiB holds fewer than 300,000.
+/// Number of recent records whose hashes are kept, to recognize a record that was stored twice. A
+/// node stores again at most the records in its local file, which at the default size of 64 MiB are
+/// fewer than 300,000.
 const RECENT_MAX: usize = 1 << 20;
-/// A node starts at most one chain per start.
+/// Maximum number of chains in one verification, which bounds its memory. A genuine log has far
+/// fewer, because a node begins at most one chain each time it starts.
 const CHAINS_MAX: usize = 100_000;
 const FINDINGS_MAX: usize = 100;
 
@@ -32,10 +34,14 @@ pub struct Verifier {
 #[derive(Debug)]
 struct ChainState {
     summary: ChainSummary,
-    /// The last record of a run that is numbered below the first record. That is a repeat whose
-    /// original was deleted by retention, but only if it leads to a repeat of the first record.
+    /// The end of a run of records whose numbers are below that of the chain's first record read.
+    /// The run may have been stored again after retention deleted its originals. That is accepted
+    /// only if the run continues with a repeat of the first record. Otherwise it is reported as out
+    /// of order.
     early_run_end: Option<Anchor>,
-    /// Whether the node has started, and none of the later records is a stop or lacks its content.
+    /// Whether the node is known to be running, so that another start counts as an unclean stop. A
+    /// start record sets it. Any other record of `Kind::Node` clears it, and so does a record whose
+    /// content an export omits, because that may have been a stop.
     is_running: bool,
 }
 
@@ -129,7 +135,8 @@ impl Verifier {
             self.report.chains.push(state.summary);
         }
 
-        // A changed record also leaves a gap, which would be a second finding for one defect.
+        // A changed record is not added to its chain, so it is also reported as missing. Keep only
+        // the finding `Changed`.
         let place = |it: &Finding| (it.chain, it.first, it.last);
         let findings = &mut self.report.findings;
         let changed_places: Vec<_> =
@@ -220,7 +227,8 @@ impl Verifier {
     fn count_repeat(&mut self, prev: Hash, anchor: Anchor) {
         self.report.repeats += 1;
 
-        // A run that leads to a repeat of the first record consists of repeats too.
+        // If this repeats the chain's first record and directly follows `early_run_end`, that run
+        // was stored again too, and is not out of order.
         if let Some(state) = self.chains.get_mut(&anchor.chain)
             && anchor.seq == state.summary.first
             && state.early_run_end.is_some_and(|run_end| run_end.hash == prev)

@@ -15,7 +15,8 @@ use crate::queues::Queues;
 /// Number of blocked entries in a partition at which the queues that have them stop admitting.
 /// Otherwise the backlog of one key would use the entries that other queues need for their delays.
 const BLOCKED_MAX: usize = PARTITION_QUEUE_ENTRIES_MAX / 2;
-/// What a header adds to a response besides its name and value, so that empty headers count too.
+/// The bytes that each header counts toward a record's size, in addition to its name and value.
+/// Even an empty header takes space in a response.
 const HEADER_OVERHEAD_BYTES: usize = 8;
 
 /// Whether the queue `name` delivers a record: it has one of the queue's types, and was not redriven
@@ -29,7 +30,7 @@ pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
 /// The due time of a record, rounded up. A header that is not a number is ignored.
 #[must_use]
 pub fn due(record: &Record) -> Option<TimestampMs> {
-    // SQL and scripts compute times with a fraction or an exponent.
+    // Parse a float, because SQL and scripts may write the time with a fraction or an exponent.
     let ms =
         header_text(record, DUE_HEADER)?.trim().parse::<f64>().ok().filter(|ms| ms.is_finite())?;
     #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
@@ -53,8 +54,12 @@ pub struct Admission {
 }
 
 impl Queues {
-    /// Starts an admission, unless the queue has no backlog, is at a bound, or can fill the largest
-    /// `Receive`. `shard_capacity` is the number of entries that the shard may still add.
+    /// Starts admitting records to the queue `id`. `shard_capacity` is the number of entries that
+    /// the shard may still add.
+    ///
+    /// Returns `None` if there is nothing to do: the queue does not exist, has reached
+    /// `high_watermark`, may add no entries, or already has enough ready records for the largest
+    /// `Receive`.
     #[must_use]
     pub fn admission(
         &self,

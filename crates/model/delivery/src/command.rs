@@ -16,8 +16,9 @@ const JITTER_PER_MILLE: u64 = 200;
 /// A change to the queues of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// If `counter` is the partition's, creates the listed queues that are missing and removes all
-    /// others. A start offset outside the log means the nearer end of the log.
+    /// Creates the listed queues that are missing, and removes the queues that are not listed. It
+    /// is rejected as stale unless `counter` equals the partition's `Queues::counter`. A start
+    /// offset outside the log is clamped to the log.
     Sync { counter: u64, queues: Vec<(QueueId, Offset)> },
     /// If the cursor is at `from`, adds the entries and moves it to `to`, or to the first entry that
     /// does not fit.
@@ -35,7 +36,7 @@ pub enum Command {
 pub struct Admitted {
     pub offset: Offset,
     pub visible_at: TimestampMs,
-    /// 0 if the record has no order.
+    /// The hash of the record's key, or 0 if the record need not wait for any other.
     pub key_hash: u32,
     pub bytes: u32,
 }
@@ -56,7 +57,8 @@ pub struct Settlement {
     pub offset: Offset,
     pub lock: u64,
     pub verdict: Verdict,
-    /// `None` means the queue's pause for a nack, and 0 for a defer.
+    /// How long to hide the record, in milliseconds. With `None`, a nack uses the pause from the
+    /// queue's settings, and a defer does not pause.
     pub pause_ms: Option<u64>,
 }
 
@@ -66,15 +68,15 @@ pub enum Reply {
     Done,
     /// The command does not match the counter, the cursor or the log.
     Stale,
-    /// The partition is at a bound.
+    /// The partition has reached one of its limits on queues and entries.
     Full,
     /// The record to cancel may have been delivered.
     TooLate,
     /// The queue has not been created in this partition yet, or was removed.
     UnknownQueue,
-    /// In offset order.
+    /// The records that were locked, in offset order.
     Received(Vec<Delivery>),
-    /// One for each settlement.
+    /// The outcome of each settlement, in the order of the command.
     Settled(Vec<SettleOutcome>),
 }
 
@@ -82,13 +84,15 @@ pub enum Reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     pub offset: Offset,
-    /// Never 0. The records of one reply have the same lock.
+    /// The id of the lock, which is never 0. All records of one reply have the same lock.
     pub lock: u64,
-    /// Includes this delivery, unless the record is exhausted.
+    /// How often the record has been delivered. This delivery counts, unless the record is
+    /// exhausted.
     pub deliveries: u32,
     /// The receiver must store a dead letter instead of handling the record.
     pub is_exhausted: bool,
-    /// The record may have crashed earlier receivers. It is the only one in its reply.
+    /// Whether the record is delivered alone in its reply, because it may have crashed earlier
+    /// receivers.
     pub is_alone: bool,
 }
 
@@ -170,7 +174,8 @@ fn encoded_bytes(value: &impl Serialize) -> usize {
         .expect("every length is known")
 }
 
-/// The comparison of lengths rejects trailing bytes, padded numbers and repeated keys.
+/// Decodes a value, and requires that encoding it again would give the same length. That rejects
+/// trailing bytes, padded numbers and repeated map keys, all of which postcard accepts.
 pub(crate) fn decode<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, Undecodable> {
     let value: T = postcard::from_bytes(bytes).map_err(|_| Undecodable::Malformed)?;
     if encoded_bytes(&value) != bytes.len() {

@@ -11,14 +11,17 @@ use crate::entry::Entry;
 
 const OFFSET_MAX: Offset = Offset::new(u64::MAX);
 
-/// Only `by_offset` is replicated. The other fields are derived, and no result depends on `horizon`.
+/// The entries of a queue, with their indexes. Only `by_offset` is replicated, and the other fields
+/// are derived from it. `horizon`, the time up to which `ready` is filled, may differ between
+/// replicas, so no result may depend on it.
 #[derive(Clone, Debug, Default, Eq, Deserialize)]
 #[serde(from = "BTreeMap<Offset, Entry>")]
 pub(crate) struct Entries {
     by_offset: BTreeMap<Offset, Entry>,
     /// The entries that have a key. The first of each key blocks the others.
     by_key: BTreeSet<(u32, Offset)>,
-    /// The entries that are not blocked.
+    /// The entries that no earlier record of their key blocks, by the time at which they become
+    /// visible.
     by_time: BTreeSet<(TimestampMs, Offset)>,
     /// The entries of `by_time` up to `horizon`.
     ready: BTreeSet<Offset>,

@@ -27,17 +27,19 @@ pub(crate) struct Entry {
 
 const _: () = assert!(size_of::<Entry>() == 24);
 
-/// What last set the entry's time.
+/// What last set the entry's `visible_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Phase {
     Admitted,
-    /// The lock stays valid after the entry's time, until the next delivery.
+    /// The record was delivered. Its holder may settle it even after `visible_at`, until it is
+    /// delivered again.
     Locked,
     Nacked,
     Deferred,
 }
 
-/// The locks that have expired since the last nack, until the entry is exhausted.
+/// How often a record's lock has expired since its last nack, which suggests that the record
+/// crashes its receivers. `Exhausted` replaces the count once the record must become a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Health {
     Normal,
@@ -67,8 +69,9 @@ impl Entry {
         self.health == Health::Exhausted
     }
 
-    /// Whether the current delivery must not share a process with others. One expired lock is enough
-    /// before the last delivery, or a second crash would exhaust the record's neighbours too.
+    /// Whether the record must be delivered alone, because it may crash its receiver. That is the
+    /// case after repeated expired locks. On the last delivery, one expired lock is enough: another
+    /// crash would also use up the last delivery of the records that were received with it.
     pub(crate) fn is_alone(self, rules: Rules) -> bool {
         self.health == Health::ExpiredRepeatedly
             || (self.health == Health::ExpiredOnce && rules.is_limit_reached(self.deliveries))
@@ -128,11 +131,12 @@ impl Entry {
                 let pause_ms = pause_ms.unwrap_or_else(|| rules.pause_ms(offset, self.deliveries));
                 self.visible_at = after(now, pause_ms);
                 self.phase = Phase::Nacked;
-                // The receiver survived this record.
+                // A nack shows that the record has not crashed its receiver, so earlier expired
+                // locks no longer count.
                 self.health = Health::Normal;
             }
             (Phase::Locked, Verdict::Nack | Verdict::Reject) => {
-                // The holder needs time to store the dead letter.
+                // Renew the lock, because its holder must now store the dead letter.
                 self.visible_at = renewed_lock_end;
                 self.health = Health::Exhausted;
                 return SettleOutcome::Exhausted;

@@ -132,7 +132,9 @@ impl Queue {
         for (offset, entry) in self.entries.ready().take(count_max) {
             let entry = entry.delivered(lock, now, rules);
             if entry.is_alone(rules) {
-                // It goes first, or retries of lower offsets could starve it and all that follow.
+                // Deliver this record now, instead of those chosen so far. If it waited until it is
+                // the first ready record, retries of lower offsets could delay it, and all later
+                // records, for ever.
                 chosen_entries = vec![(offset, entry)];
                 break;
             }

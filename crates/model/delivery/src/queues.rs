@@ -39,7 +39,8 @@ impl Queues {
             Command::Sync { counter, ref queues } => self.sync(counter, queues, log),
             Command::Admit { to, .. } if to > log.high_watermark() => Reply::Stale,
             Command::Admit { queue, from, to, ref entries } => {
-                // Only the proposer knows the limit of the shard, and has applied it.
+                // The shard's limit on entries does not apply here. Only the proposer knows it, and
+                // has respected it when it built the command.
                 let capacity = self.capacity(self.get(queue)?, usize::MAX);
                 self.by_id.get_mut(&queue)?.admit(from, to, entries, capacity)
             }
@@ -118,7 +119,7 @@ impl Queues {
         self.counter
     }
 
-    /// In ascending order.
+    /// The ids of the queues, in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = QueueId> {
         self.by_id.keys().copied()
     }
@@ -138,7 +139,8 @@ impl Queues {
         PARTITION_QUEUE_ENTRIES_MAX.saturating_sub(self.entry_count())
     }
 
-    /// How many entries a queue may add. `limit` does not apply to its reserved entries.
+    /// How many entries `queue` may add: the partition's free entries, up to `limit`, but at least
+    /// the unused part of the queue's [`QUEUE_ENTRIES_RESERVED`].
     pub(crate) fn capacity(&self, queue: &Queue, limit: usize) -> usize {
         let unused_reserve = QUEUE_ENTRIES_RESERVED.saturating_sub(queue.entries.all().len());
         self.shared_capacity().min(limit).max(unused_reserve)

@@ -19,19 +19,23 @@ mod outline;
 use outline::Outline;
 
 const TEXT_BYTES_MAX: usize = 4 << 10;
-/// The parser does not limit a chain such as `1+1+1`, and its tree is dropped recursively.
+/// Maximum number of ASCII punctuation marks in a condition. It bounds chains such as `1+1+1`,
+/// which the parser does not limit, and whose tree could overflow the stack when it is dropped.
 const PUNCTUATION_MAX: usize = 1_000;
 const NODES_MAX: usize = 200;
-/// The parser and the interpreter are recursive.
+/// Maximum nesting depth of a condition. It bounds the stack, because the parser and the
+/// interpreter are recursive.
 const DEPTH_MAX: u16 = 16;
 const ITERATIONS_MAX: u64 = 1_000;
-/// For all fields together. Each mention of a field counts, because each may copy it.
+/// Maximum total size of the fields that one evaluation reads. A field counts once for each mention
+/// in the condition, because each mention may copy it.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// For the fields that are read again in every iteration.
+/// Maximum total size of the fields that the body of a loop reads from outside the loop. It is
+/// small, because they are read again in every iteration.
 const LOOP_READ_BYTES_MAX: usize = 4 << 10;
-/// What a value counts in addition to its text.
+/// The bytes that each JSON value counts toward the limits on reads, in addition to its content.
 const VALUE_BYTES: usize = 16;
-/// The messages of `cel` quote whole values.
+/// Maximum length of an error message from `cel`, in characters. Its messages quote whole values.
 const REASON_CHARS_MAX: usize = 200;
 
 static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
@@ -196,7 +200,8 @@ fn select(value: &Value, paths: &[&[String]]) -> cel::Value {
 
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => convert(value),
-        // No path leads into a string or a list, so only its type matters.
+        // The condition selects a field, which strings and lists do not have. So only the type
+        // matters, and an empty value saves the copy.
         Value::String(_) => "".into(),
         Value::Array(_) => Vec::<cel::Value>::new().into(),
         Value::Object(fields) => {

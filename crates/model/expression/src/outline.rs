@@ -88,7 +88,8 @@ impl Outline {
             Expr::Comprehension(comprehension) => {
                 let loops_before = self.loop_count;
                 self.visit(&comprehension.iter_range, depth + 1, locals, Vec::new())?;
-                // The macros generate the other parts, which are small and read no data.
+                // Only the range and the step of a loop contain the user's expressions. CEL's
+                // macros generate the other parts, which are small and read no data.
                 let loop_locals =
                     [comprehension.iter_var.as_str(), comprehension.accu_var.as_str()];
                 self.visit(&comprehension.loop_step, depth + 1, &loop_locals, Vec::new())?;

@@ -123,7 +123,8 @@ impl Groups {
                 self.change(now, group.clone(), IfMissing::Create, |state, name| {
                     state.reset(name, now, offsets, fence)
                 })?;
-                // Fenced members must not return with the next coordinator.
+                // Delete the saved classic group too, or the next coordinator would restore the
+                // fenced members from it.
                 self.save_classic(group, None);
                 Ok(Outcome::Reset)
             }

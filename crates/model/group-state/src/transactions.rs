@@ -13,7 +13,8 @@ use crate::{GroupName, Outcome, Refusal};
 
 /// An id must have been idle for this long before a new one may evict it. Unit: milliseconds.
 const IDLE_MS_MIN: i64 = 3_600_000;
-/// The highest epoch that a producer gets. The next one is left for fencing it.
+/// The highest epoch that a producer gets. It is one below the maximum, so that the epoch can still
+/// be raised to fence that producer.
 const EPOCH_MAX: i16 = i16::MAX - 1;
 
 /// A producer id and its epoch.
@@ -31,7 +32,8 @@ pub enum TransactionCommand {
         current: Option<Producer>,
         /// The producer id to use if a new one is needed.
         fresh: ProducerId,
-        /// A producer id that the caller may not use, because it is another principal's.
+        /// A producer id that belongs to another principal. If the transactional id has it, a new
+        /// producer gets `fresh` instead.
         foreign: Option<ProducerId>,
     },
     /// Adds participants, and opens a transaction if none is open.
@@ -74,8 +76,9 @@ pub struct TransactionalId {
     pub timeout_ms: u32,
     /// Its latest transaction, which may be of an earlier epoch.
     pub latest: Option<Transaction>,
-    /// The producer before the last rise of the epoch, if no other producer has replaced it. It may
-    /// still obtain the current epoch (KIP-360, KIP-588).
+    /// The producer id and epoch from before the epoch was last raised, unless another producer has
+    /// taken over. A producer that still has them is not fenced in `Init`, but gets the current
+    /// epoch (KIP-360, KIP-588).
     previous: Option<Producer>,
     used_at: TimestampMs,
 }
@@ -113,7 +116,7 @@ pub struct Transactions {
     ids: BTreeMap<GroupName, TransactionalId>,
     /// The ids with an unfinished transaction.
     busy: BTreeSet<GroupName>,
-    /// All other ids, the longest idle first.
+    /// The ids without an unfinished transaction, the longest idle first.
     idle: BTreeSet<(TimestampMs, GroupName)>,
 }
 
@@ -239,7 +242,8 @@ impl TransactionalId {
                     return Err(Refusal::Fenced { id: id.clone() });
                 }
 
-                // The previous producer gets the current epoch, which was raised on its behalf.
+                // If the caller is behind, the epoch has already been raised for it, so it gets the
+                // current epoch, unless that is above `EPOCH_MAX`.
                 if !is_behind || self.epoch.get() > EPOCH_MAX {
                     self.raise_epoch(current);
                 }
@@ -247,7 +251,8 @@ impl TransactionalId {
                     self.producer = fresh;
                     self.epoch = ProducerEpoch::new(0);
                 } else if foreign == Some(self.producer) && !is_behind {
-                    // The epoch stays above 0, from which Flink concludes that the id was used.
+                    // Only the producer id changes. The epoch must stay above 0, from which Flink
+                    // concludes that the transactional id has been used.
                     self.producer = fresh;
                 }
                 self.timeout_ms = timeout_ms;

@@ -32,7 +32,8 @@ pub enum FrameError {
 /// # Errors
 /// The bytes belong to another protocol, or no API accepts a request of this length.
 pub fn frame_length(prefix: [u8; 4]) -> Result<usize, FrameError> {
-    // As lengths, the prefixes of HTTP and TLS are far above every limit.
+    // Recognize clients that speak HTTP or TLS. No valid request is mistaken for one, because these
+    // bytes, read as a length, are far above every limit.
     match &prefix {
         b"GET " | b"HEAD" | b"POST" | b"PUT " | b"DELE" | b"OPTI" | b"PATC" | b"CONN" | b"PRI " => {
             return Err(FrameError::Http);
@@ -47,7 +48,7 @@ pub fn frame_length(prefix: [u8; 4]) -> Result<usize, FrameError> {
         Ok(length) if length >= FRAME_BYTES_MIN => length,
         _ => return Err(FrameError::TooShort { length: signed_length }),
     };
-    // Produce has the highest limit.
+    // The API is not known yet, so check against the highest limit, which is that of Produce.
     check_limit(length, ApiKey::Produce)?;
     Ok(length)
 }
@@ -76,7 +77,7 @@ fn check_limit(length: usize, api: ApiKey) -> Result<(), FrameError> {
 /// buffer is released as soon as it has been written.
 #[derive(Clone, Debug, Default)]
 pub struct Frame {
-    /// None of the buffers is empty.
+    /// The bytes that remain to be written, in order. No buffer is empty.
     buffers: VecDeque<Bytes>,
     remaining: usize,
 }

@@ -14,7 +14,8 @@ pub const EXPANSION_MAX: usize = 16;
 /// its frame. This is enough for a Fetch request with 400,000 partitions.
 pub const DECODED_BYTES_MAX: usize = 16 << 20;
 
-/// Added to the budget of every message, so that the factor never rejects a short request.
+/// The bytes that every decoded message may use in addition to what [`EXPANSION_MAX`] allows, so
+/// that a short request is never rejected.
 const DECODED_BYTES_MIN: usize = 4 << 10;
 
 /// Kafka limits strings to this many bytes, even in versions that could encode longer ones.

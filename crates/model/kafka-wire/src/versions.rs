@@ -76,7 +76,7 @@ apis! {
         InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, UnsupportedCompressionType,
         OffsetNotAvailable, UnknownTopicId,
     ];
-    // Version 8 promises tiered storage (KIP-405).
+    // Version 8 is not advertised, because it implies support for tiered storage (KIP-405).
     ListOffsets = 2, "kafka_list_offsets", versions 1..=7, flexible 6, errors [
         UnknownTopicOrPartition, LeaderNotAvailable, NotLeaderOrFollower, ReplicaNotAvailable,
         TopicAuthorizationFailed, UnsupportedVersion, InvalidRequest, KafkaStorageError,
@@ -167,7 +167,8 @@ apis! {
         InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping, ConcurrentTransactions,
         TransactionalIdAuthorizationFailed, ProducerFenced,
     ];
-    // Version 5 of this API and the next promises `transaction.version` 2 (KIP-890).
+    // Version 5 of EndTxn and TxnOffsetCommit is not advertised, because it implies support for
+    // `transaction.version` 2 (KIP-890).
     EndTxn = 26, "kafka_end_txn", versions 0..=4, flexible 3, errors [
         NotCoordinator, InvalidRequest, InvalidProducerEpoch, InvalidTxnState,
         InvalidProducerIdMapping, ConcurrentTransactions, TransactionalIdAuthorizationFailed,
@@ -215,14 +216,15 @@ apis! {
     ];
     ListPartitionReassignments = 46, "kafka_list_partition_reassignments",
     versions 0..=0, flexible 0, errors [RequestTimedOut, ClusterAuthorizationFailed];
-    // It has no flexible version.
+    // OffsetDelete has no flexible version, so `flexible` is above the highest version.
     OffsetDelete = 47, "kafka_offset_delete", versions 0..=0, flexible 1, errors [
         UnknownTopicOrPartition, NotCoordinator, InvalidGroupId, TopicAuthorizationFailed,
         GroupAuthorizationFailed, InvalidRequest, NonEmptyGroup, GroupIdNotFound,
         GroupSubscribedToTopic,
     ];
-    // Without it, the Java client cannot ask for the permitted operations, and kafka-ui fails.
-    // Version 1 promises the addresses of controllers (KIP-919).
+    // The Java client needs this API to ask for the permitted operations, and kafka-ui fails
+    // without it. Version 1 is not advertised, because it implies the addresses of controllers
+    // (KIP-919).
     DescribeCluster = 60, "kafka_describe_cluster", versions 0..=0, flexible 0, errors [];
     DescribeProducers = 61, "kafka_describe_producers", versions 0..=0, flexible 0, errors [
         UnknownTopicOrPartition, NotLeaderOrFollower, InvalidTopicException,

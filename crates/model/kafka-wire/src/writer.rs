@@ -6,7 +6,8 @@ use crate::Frame;
 use crate::frame::LENGTH_BYTES;
 use crate::reader::Prefix;
 
-/// Shorter byte strings are copied, which is cheaper than another segment in a vectored write.
+/// Minimum length of a byte string that a frame shares instead of copying it. For a shorter one,
+/// the copy is cheaper than another buffer in a vectored write.
 const SHARED_BYTES_MIN: usize = 2 << 10;
 
 /// One frame being encoded.

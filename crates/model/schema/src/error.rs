@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::limits::{QUOTE_BYTES_MAX, TEXT_BYTES_MAX, TOTAL_BYTES_MAX};
 
-/// The length of a path or a reason. Libraries may quote all of their input in a message.
+/// Maximum length of the path and of the reason in an error. Libraries may quote all of their input
+/// in a message.
 const MESSAGE_BYTES_MAX: usize = 512;
 
 /// Why a text is not accepted as a schema.

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::error::shorten;
 use crate::limits::FINDINGS_MAX;
 
-/// The length of a path, and of a part of a schema that a finding quotes.
+/// Maximum length of a finding's path, and of each part of a schema that a finding quotes.
 const FRAGMENT_BYTES_MAX: usize = 256;
 
 /// The fragment of a schema that has nothing at the path of a finding.
@@ -40,9 +40,9 @@ pub struct Finding {
     pub kind: &'static str,
     /// The position in the schema: `#/properties/id/type`.
     pub path: String,
-    /// What the old schema has there, shortened. It is empty if the old schema has nothing there.
+    /// What the old schema has at `path`, shortened. It is empty if that schema has nothing there.
     pub old: String,
-    /// What the new schema has there, likewise.
+    /// What the new schema has at `path`, shortened. It is empty if that schema has nothing there.
     pub new: String,
     /// What to change so that the new schema is accepted.
     pub cure: String,

@@ -29,7 +29,8 @@ use crate::limits::{
     PATTERN_BYTES_MAX, STEPS_MAX, STEPS_PER_BYTE, STEPS_PER_VALUE, VALUE_DEPTH_MAX, VALUE_NODES_MAX,
 };
 
-/// The steps of one comparison, which is quadratic in the number of alternatives, or worse.
+/// Maximum work of one comparison, in steps. The work is at least quadratic in the number of
+/// alternatives.
 const COMPARISON_STEPS_MAX: usize = 2_000_000;
 
 /// A compiled JSON schema.

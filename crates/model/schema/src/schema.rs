@@ -190,7 +190,8 @@ impl Schema {
             Compiled::Avro(schema) => schema.to_json(value),
             Compiled::Json(schema) => {
                 schema.validate(value)?;
-                // Inside strings, these characters are escaped.
+                // Replacing these characters cannot change a string, because JSON strings contain
+                // them only as escapes.
                 Ok(text::parse(value)?.replace(['\n', '\r', '\t'], " "))
             }
             Compiled::Protobuf(schema) => schema.to_json(value),

@@ -16,12 +16,13 @@ use crate::bounds::Shape;
 use crate::error::quote;
 use crate::limits::{DIGITS_MAX, JSON_BYTES_MAX, STEPS_MAX};
 
-/// No printed value has more JSON values than this.
+/// Maximum number of JSON values in the input of a conversion. A value takes at least two bytes, so
+/// all JSON that this crate prints is accepted.
 const NODES_MAX: usize = JSON_BYTES_MAX / 2;
 const BYTES_PER_STEP: usize = 8;
 /// The steps for reading a JSON value, in addition to the steps for its bytes.
 const STEPS_PER_READ: usize = 10;
-/// Limits how an error describes what was expected.
+/// Maximum length of the part of an error that describes what was expected.
 const EXPECTED_BYTES_MAX: usize = 256;
 const LISTED_NAMES_MAX: usize = 8;
 
@@ -53,7 +54,8 @@ impl IntegerType {
     }
 }
 
-/// The work of one conversion. Wide types, defaults and nesting make it more than linear.
+/// The work that a conversion has done. It is limited because wide types, defaults and nesting can
+/// make the work more than linear in the size of the value.
 #[derive(Default)]
 pub(crate) struct Steps(usize);
 

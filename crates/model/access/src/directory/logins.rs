@@ -11,7 +11,8 @@ use crate::{Claims, InvalidAccess, Issuer, Parent, Principal, Role, TokenId, Tok
 
 const ISSUERS_MAX: usize = 20;
 const GROUPS_MAX: usize = 10_000;
-/// Browser tokens have their own limits, so that logins cannot use up the space for API tokens.
+/// Maximum number of browser tokens in a cluster. They are counted apart from API tokens, so that
+/// logins cannot use up the space for those.
 const BROWSER_TOKENS_MAX: usize = 2_000;
 const PRINCIPAL_BROWSER_TOKENS_MAX: usize = 10;
 
@@ -188,7 +189,8 @@ impl Directory {
         id: TokenId,
         token: TokenRecord,
     ) -> Result<(), InvalidAccess> {
-        // The node that checked the parent may have had an older directory.
+        // Check again that the parent credential is valid. The node that proposed the token may not
+        // yet have seen the parent's revocation, or a change of its issuer.
         let is_parent_current = match &token.parent {
             Some(Parent::Token(id)) => self.tokens.get(id).is_some_and(|it| !it.is_revoked),
             Some(Parent::Jwt { issuer, .. }) => {

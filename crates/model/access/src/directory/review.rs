@@ -44,7 +44,8 @@ impl Directory {
             }
         }
 
-        // An existing flaw does not block other changes.
+        // Only a flaw that the changes introduce is rejected, so that an existing flaw does not
+        // block unrelated changes.
         if let Some(why) = after.flaws().difference(&self.flaws()).next() {
             return Err(InvalidAccess::Invalid(why.clone()));
         }
@@ -78,7 +79,9 @@ impl Directory {
         self.shared_tenants().chain(self.escapable_denials()).collect()
     }
 
-    /// A tenant has no prefix, so a role with `{tenant}` gives the same names to all its issuers.
+    /// Describes each case in which several issuers share a role that uses `{tenant}`. The name of
+    /// a tenant does not include its issuer, so each of these issuers could reach the topics of the
+    /// others' tenants by naming the same tenant.
     fn shared_tenants(&self) -> impl Iterator<Item = String> {
         let tenant_roles =
             self.roles.iter().filter(|(_, role)| role.allow.iter().any(Rule::has_tenant));
@@ -106,8 +109,9 @@ impl Directory {
         )
     }
 
-    /// A node cannot detect that a list of groups is incomplete, so the operator must name a client
-    /// whose JWTs list them all.
+    /// Describes each user group whose deny rules a JWT could escape by not listing the group. In
+    /// [`FILTERED_CLAIMS`], Keycloak omits the roles outside a client's scope, and a node cannot
+    /// detect that. So the issuer must accept only one client, whose JWTs list all roles.
     fn escapable_denials(&self) -> impl Iterator<Item = String> {
         self.denying_groups().filter_map(|group| {
             let issuer = self.issuers.get(prefix(group))?;
@@ -146,7 +150,9 @@ impl Directory {
                 ))
             }
             Change::DeleteIssuer(name) => {
-                // The scopes of a granting issuer would allow what the deleted deny rules forbid.
+                // Deleting an issuer removes the roles of its users and groups, and with them their
+                // deny rules. That matters only with `may_grant`: if the issuer is set again, its
+                // scopes allow actions without any role.
                 if !self.issuers.get(name)?.may_grant {
                     return None;
                 }
@@ -195,7 +201,8 @@ impl Directory {
             ));
         }
 
-        // Only the holder of a JWT keeps rights, from groups and scopes, when its user is deleted.
+        // Deleting a user removes its deny rules. That can add rights only for the user of an
+        // issuer, whose JWTs still get rights from their groups and scopes.
         self.issuer_of(name)?;
         let role = user.roles.iter().find(|role| self.has_deny_rules(role))?;
         Some(objection_to_lifting(&format!("user {name}"), role, "user"))

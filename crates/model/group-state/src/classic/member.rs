@@ -39,7 +39,7 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(join: Join, now: Duration) -> Self {
-        // A slice of the request would keep the whole request in memory.
+        // Copy the metadata, because a slice would keep the whole request in memory.
         let protocols = join
             .protocols
             .into_iter()
@@ -62,11 +62,11 @@ impl Member {
         }
     }
 
-    /// The memory that it counts for.
+    /// The bytes that the member counts toward the memory limits of its group and its node.
     pub(super) fn bytes(&self) -> usize {
         let protocol_bytes: usize =
             self.protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum();
-        // The group also stores the instance id as a key.
+        // The instance id counts twice, because the group also stores it as a key.
         let instance_bytes = 2 * self.instance.as_ref().map_or(0, String::len);
         let text_bytes = instance_bytes + self.client.len() + self.host.len();
         FIXED_BYTES + text_bytes + protocol_bytes + self.assignment.len()

@@ -74,7 +74,7 @@ pub(crate) struct SavedGroups {
     groups: BTreeMap<GroupName, SavedGroup>,
     /// The encoded size of each group.
     sizes: BTreeMap<GroupName, usize>,
-    /// The sum of these sizes.
+    /// The sum of `sizes`.
     bytes: usize,
 }
 

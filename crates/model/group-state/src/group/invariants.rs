@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::Group;
 use crate::member::Member;
 
-/// A group with more members or partitions is not scanned, so that large tests stay fast.
+/// Maximum number of members, and of partitions, of a group whose consistency is checked. Larger
+/// groups are skipped, so that large tests stay fast.
 const SCANNED_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +31,8 @@ impl Group {
         let image_before = self.image;
         let sizes_before = self.sizes();
         let rebalances_before = self.rebalances;
-        // A stored row is not checked for consistency, so a command need only preserve it.
+        // A group that was loaded from a row may be inconsistent already, because loading does not
+        // check it. So consistency is required after the command only if it held before.
         let was_consistent = self.is_small() && self.check_consistency().is_ok();
 
         let result = command(self);
@@ -44,7 +46,8 @@ impl Group {
             );
         }
 
-        // The model test must detect this defect by itself.
+        // With this planted defect, skip the assertions. It exists to prove that the model test
+        // detects it without their help.
         if quipu_failpoint::is_planted("plant.group.epoch-kept") {
             return result;
         }

@@ -38,8 +38,9 @@ impl Subscription {
 
     /// Whether this subscription selects every topic that `later` selects.
     fn covers(&self, later: &Self) -> bool {
-        // The coordinator replaces the patterns of a restricted principal with the names that they
-        // match. An empty subscription is therefore a pattern that has matched nothing.
+        // An empty subscription covers everything, because it stands for a pattern that has matched
+        // nothing yet: for a restricted principal, the coordinator replaces each pattern with the
+        // names that it matches.
         let is_empty = self.names.is_empty() && self.patterns.is_empty();
         is_empty || (later.names.is_subset(&self.names) && later.patterns.is_subset(&self.patterns))
     }

@@ -34,7 +34,7 @@ message! {
     /// The move of one partition.
     OngoingPartitionReassignment {
         partition_index: i32,
-        /// Includes the nodes of both lists below.
+        /// All replicas, including those that are being added or removed.
         replicas: Vec<i32>,
         adding_replicas: Vec<i32>,
         removing_replicas: Vec<i32>,

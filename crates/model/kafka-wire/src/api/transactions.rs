@@ -107,7 +107,7 @@ message! {
     }
 }
 
-/// The same offsets and member, without the producer.
+/// Keeps the offsets and the member, and drops the fields of the producer.
 impl From<TxnOffsetCommitRequest> for OffsetCommitRequest {
     fn from(request: TxnOffsetCommitRequest) -> Self {
         let topics = request.topics.into_iter().map(|topic| {

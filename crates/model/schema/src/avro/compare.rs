@@ -15,8 +15,9 @@ use super::{Avro, defaults};
 use crate::error::{quote, shorten};
 use crate::finding::{ABSENT, Findings, Fragments};
 
-/// Recursive schemas can pair each of the reader's records with each of the writer's. One step is one
-/// comparison of two names.
+/// Maximum work of one comparison, in steps. One step is one comparison of two names. The work can
+/// be quadratic, because recursive schemas can pair each of the reader's records with each of the
+/// writer's.
 const STEPS_MAX: usize = 10_000_000;
 /// The steps that a pair of types counts as. This also bounds the memory for pairs and their paths.
 const STEPS_PER_PAIR: usize = 100;
@@ -32,7 +33,8 @@ struct Pair {
 }
 
 pub(super) fn schemas(reader: &Avro, writer: &Avro, findings: &mut Findings) {
-    // A schema's aliases can collide with its own names, but that is not a change.
+    // Equal schemas are always compatible. The checks below could report an alias that collides
+    // with a name in the same schema, although nothing has changed.
     if reader.types == writer.types && reader.root == writer.root {
         return;
     }
@@ -83,7 +85,7 @@ struct Resolver<'a> {
     findings: &'a mut Findings,
     /// The reader's types that list each alias.
     aliases: BTreeMap<&'a str, Vec<Aliased<'a>>>,
-    /// Each pair is compared once, at its shortest path.
+    /// The pairs that have been queued, so that each is compared only once, at its shortest path.
     seen: BTreeSet<Pair>,
     pending: VecDeque<(Pair, String)>,
     steps: usize,
@@ -172,7 +174,9 @@ impl<'a> Resolver<'a> {
     }
 
     fn compare_names(&mut self, reader: &Name, writer: &Name, is_record: bool, path: &str) {
-        // Java does not check the name of a record, but applies the field aliases of a rival.
+        // A rival is another type of the reader that has the writer's name as an alias, so Java
+        // renames the writer's type to it. Java does not check the names of records, so for a
+        // record this does harm only if the rival also renames fields.
         let rivals = self.find_rivals(reader, writer);
         if !names_match(reader, writer) || rivals.iter().any(|it| !is_record || it.renames_fields) {
             self.report_names(reader, writer, path);
@@ -276,8 +280,10 @@ impl<'a> Resolver<'a> {
 
         if let Some(first) = earlier_match(reader_types, candidates, chosen, writer) {
             self.steps += writer_branches.len();
-            // If the writer's own union has the same flaw, the change is not the cause. But a
-            // value that is read as another named type is lost, and that starts with the first change.
+            // Some readers take the earlier branch `first` instead of `chosen`. That is not
+            // reported if the writer's own union has the same ambiguity, because the change is then
+            // not its cause. A named type is always reported, because its value is lost when it is
+            // read as another named type.
             if writer.name().is_some()
                 || earlier_match(writer_types, writer_branches, written, writer).is_none()
             {
@@ -294,7 +300,8 @@ impl<'a> Resolver<'a> {
         if let (Some(read), Some(name)) = (reader_types[chosen].name(), writer.name())
             && !self.are_identical(read, name)
         {
-            // Without the full name, Java finds only a record, and guesses if several could be meant.
+            // The full names differ. Java then finds the branch only if it is a record, and guesses
+            // if several records could be meant.
             let is_renamed = self.aliases.contains_key(name.full.as_str());
             let could_be_meant = |id: &&Id| {
                 let Type::Record(record) = &reader_types[**id] else { return false };
@@ -341,7 +348,8 @@ impl<'a> Resolver<'a> {
             } else if let Some(other) = fields_by_alias.get(name)
                 && source != name
             {
-                // Java renames the written field, and then again by an alias of its new name.
+                // Java would rename the writer's field twice: to `name`, and then to `other`, which
+                // has `name` as an alias.
                 Fragments { reader: format!("{other}, {name}"), writer: source.clone() }
             } else {
                 let pair = Pair { reader: field.id, writer: id };

@@ -5,11 +5,14 @@ use serde_json::Value;
 use super::types::{DisplayType, Id, Type};
 use crate::error::{InvalidSchema, quote};
 
-/// A default may match any branch of a union, so nested unions of records can take exponential time.
+/// Maximum work of checking defaults, in steps of one value each. A default may match any branch of
+/// a union, so nested unions of records could take exponential time.
 const STEPS_MAX: usize = 1_000_000;
-/// The default of a record includes the defaults of the fields that it omits, which can form a cycle.
+/// Maximum nesting depth of an expanded default. The default of a record includes the defaults of
+/// the fields that it omits, and these can form a cycle.
 const DEPTH_MAX: usize = 128;
-/// Such a default can include one long text any number of times.
+/// Number of bytes of a string in a default that count as one step. An expanded default can include
+/// the same long string any number of times.
 const TEXT_BYTES_PER_STEP: usize = 16;
 
 /// The defaults of one text. They are checked last, because a default may be of a record that is not
@@ -60,7 +63,9 @@ impl Defaults {
         let mut is_readable = |id: Id, value: &Value| self.is_readable(types, id, value, depth + 1);
         match (&types[id], value) {
             (Type::Union(branches), _) => match branches.first() {
-                // fastavro converts a default to the first branch, whichever branch it is of.
+                // fastavro converts a default to the type of the union's first branch, even if it
+                // is a value of another branch. So if that type needs a conversion, the default
+                // must fit it.
                 Some(&first) if is_converted(&types[first]) => is_readable(first, value),
                 _ => branches.iter().any(|branch| is_readable(*branch, value)),
             },

@@ -14,9 +14,11 @@ use crate::limits::{NAME_BYTES_MAX, NODES_MAX};
 
 type Object = Map<String, Value>;
 
-/// The canonical form repeats the namespace at each use of a type.
+/// Maximum total length of the full names by which one text refers to types. It bounds the
+/// canonical form, which repeats the namespace at each use of a type.
 const USED_NAME_BYTES_MAX: usize = NODES_MAX * NAME_BYTES_MAX;
-/// An error shortens a position and a name, so that the advice after them is not cut off.
+/// Maximum length of the position that an error quotes. The whole message is limited too, so a
+/// longer position could cut off the advice after it.
 const PLACE_BYTES_MAX: usize = 200;
 const QUOTED_NAME_BYTES_MAX: usize = 150;
 const NO_NAMESPACE: &str = "";
@@ -177,7 +179,7 @@ impl Parser {
 
     fn parse_record(&mut self, object: &mut Object, namespace: &str) -> Result<Id, InvalidSchema> {
         let name = self.parse_name(object, namespace)?;
-        // The fields may refer to the record.
+        // Add the record before its fields are parsed, because they may refer to it.
         let id = self.add_type(Type::Record(Record {
             name: name.clone(),
             fields: vec![],

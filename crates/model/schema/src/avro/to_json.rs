@@ -64,7 +64,8 @@ impl<'a> Printer<'a> {
                 self.out.write_string(&enumeration.ordered_symbols[index])
             }
             Type::Union(branches) => self.print_union(branches, depth),
-            // Validation does not enter records that take no bytes.
+            // Check the depth although the value is valid, because validation skips records that
+            // are encoded in zero bytes.
             Type::Record(_) if depth >= VALUE_DEPTH_MAX => Err(Mismatch::too_deep()),
             Type::Record(record) => {
                 self.out.write_raw('{')?;

@@ -33,16 +33,16 @@ pub(super) enum Logical {
         precision: u64,
         scale: u64,
     },
-    /// A date or a timestamp, which any number can be.
+    /// A date or a timestamp. Every number of the underlying type is a valid value.
     PointInTime(&'static str),
-    /// A time of day or a UUID, which only some values of the underlying type are.
+    /// A time of day or a UUID. Only some values of the underlying type are valid.
     Restricted(&'static str),
 }
 
 #[derive(Clone, PartialEq)]
 pub(super) struct Name {
     pub(super) full: String,
-    /// Full names.
+    /// The aliases of the type, as full names.
     pub(super) aliases: BTreeSet<String>,
 }
 

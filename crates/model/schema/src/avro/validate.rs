@@ -4,7 +4,8 @@ use super::types::{Id, Type};
 use crate::binary::{Input, Mismatch, utf8};
 use crate::limits::{EMPTY_ITEMS_MAX, VALUE_DEPTH_MAX};
 
-/// Records take no bytes of their own, so a schema could wrap each byte in many of them.
+/// Maximum number of records in a value, per byte of its encoding. Records take no bytes of their
+/// own, so a schema could otherwise make validation slow by wrapping each byte in many of them.
 const RECORDS_PER_BYTE_MAX: usize = 16;
 
 pub(super) fn value(types: &[Type], root: Id, value: &[u8]) -> Result<(), Mismatch> {

@@ -20,15 +20,16 @@ use super::graph::{Graph, Id, NOTHING, Types, size};
 use crate::error::quote;
 use crate::finding::{Findings, Fragments, Policy};
 
-/// The number of subschemas that are compared at the same time, which bounds the recursion.
+/// Maximum depth of nested comparisons of subschemas, which bounds the stack.
 const DEPTH_MAX: usize = 512;
 /// The number of subschemas that can be scanned in one step.
 const SCANNED_PER_STEP: usize = 16;
-/// The cost of writing a finding.
+/// The number of steps that writing one finding counts as.
 const FINDING_STEPS: usize = 100;
 
-/// Keywords that the writer must have unchanged, with the types that they constrain and the kind of
-/// finding. The keywords of a row have an effect only together with its first one.
+/// The keywords whose changes cannot be analyzed, so that the writer must have them exactly as the
+/// reader does. Each row has a group of keywords, the types that they constrain, and the kind of
+/// finding. A group has an effect only if its first keyword is present.
 const OPAQUE: [(&[&str], Types, &str); 6] = [
     (&["not"], Types::ALL, "NOT_TYPE_CHANGED"),
     (&["if", "then", "else"], Types::ALL, "CONDITION_CHANGED"),
@@ -68,7 +69,8 @@ struct Comparison<'a> {
     path: String,
     /// Set while an alternative is tried, whose failure is not a finding.
     is_quiet: bool,
-    /// When this reaches 0, all results are void and the schemas are refused.
+    /// The remaining budget of work. At 0, no result can be trusted, and the schemas count as
+    /// incompatible.
     steps_left: usize,
     depth: usize,
     /// The pairs that are compatible, provided that the pairs in progress are.
@@ -281,7 +283,8 @@ impl Comparison<'_> {
         for (keyword, types) in unevaluated {
             let Some(rest) = reader[id].one(keyword) else { continue };
             let is_ignored = types == Types::OBJECT && rest == NOTHING && self.is_lenient();
-            // These keywords depend on all others, so the whole subschema must be unchanged.
+            // What counts as unevaluated depends on all other keywords of the subschema, so the
+            // whole subschema must be unchanged.
             if !is_ignored
                 && case.types.overlaps(types)
                 && !case.parts.iter().any(|part| self.is_equal(id, *part))
@@ -298,7 +301,8 @@ impl Comparison<'_> {
         is_covered
     }
 
-    /// The case has a single type.
+    /// Whether the `anyOf` or `oneOf` (`keyword`) of the reader's `id` accepts every value of
+    /// `case`. The case must have a single type.
     fn covers_union(&mut self, id: Id, keyword: &str, case: &Case) -> bool {
         let reader = self.reader;
         let writer = self.writer;
@@ -347,7 +351,8 @@ impl Comparison<'_> {
             if self.is_quiet {
                 return false;
             }
-            // This is the counterpart of the case, so its findings are the precise ones.
+            // Only this alternative could match the case. Compare it again with findings enabled,
+            // because they are more precise than a finding about the whole union.
             return self.descend(index, |this| this.covers(alternative, case));
         }
 

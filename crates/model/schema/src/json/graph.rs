@@ -19,7 +19,8 @@ pub(super) const NOTHING: Id = 1;
 /// The keywords whose subschemas apply to the value itself, and not to its members.
 const IN_PLACE: [&str; 9] =
     ["$ref", "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas"];
-/// The size of a subschema when the references that apply to the same value are expanded.
+/// Maximum number of subschemas and properties that apply to one value, once all references are
+/// expanded. A small schema can expand exponentially by using each definition twice.
 const EXPANDED_MAX: usize = 2 * NODES_MAX;
 
 /// A set of JSON types. Numbers are divided into integers and fractions.
@@ -73,7 +74,8 @@ impl Types {
         if let [name] = names[..] { name.into() } else { names.into() }
     }
 
-    /// The narrowest named type of a value.
+    /// The narrowest type name that admits `value`. JSON Schema has no name for fractions alone, so
+    /// for 1.5 this is `NUMBER`, which includes `INTEGER`.
     pub(super) fn of(value: &Value) -> Self {
         match value {
             Value::Null => Self::NULL,
@@ -144,7 +146,8 @@ impl Argument {
         }
     }
 
-    /// The number of subschemas, or the [`size`] of the value.
+    /// A measure of the work of reading the argument. It is the [`size`] of a value, or else the
+    /// number of subschemas plus the [`text_size`] of their names.
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Value(value) => size(value),
@@ -174,7 +177,8 @@ pub(super) fn text_size(text: &str) -> usize {
 /// One subschema, without its annotations.
 #[derive(Debug, Default)]
 pub(super) struct Node {
-    /// In the spelling of draft 2020-12. The names in `required` are sorted.
+    /// The keywords and their arguments, in the spelling of draft 2020-12. The names in `required`
+    /// are sorted, because [`Self::requires`] uses a binary search.
     pub(super) keywords: BTreeMap<&'static str, Argument>,
     pub(super) default: Option<Value>,
     /// Every valid value has one of these types. Set by [`Graph::analyze`].
@@ -255,7 +259,8 @@ pub(super) struct Graph {
     pub(super) patterns: BTreeMap<String, Id>,
 }
 
-/// How far a subschema expands in place.
+/// The nesting depth and the number of the subschemas and properties that apply to one value, with
+/// all references expanded.
 #[derive(Clone, Copy)]
 struct Extent {
     depth: usize,
@@ -284,7 +289,8 @@ impl Graph {
         let mut unevaluated_size = 0;
         for id in 0..self.nodes.len() {
             let Extent { size, .. } = self.expand(id, 0, &mut expansions)?;
-            // The library compiles the expansion again for each of these keywords.
+            // For each of these two keywords, the `jsonschema` crate compiles all subschemas that
+            // apply to the same value again. So their total size needs a limit too.
             if self[id].has("unevaluatedProperties") || self[id].has("unevaluatedItems") {
                 unevaluated_size += size;
             }

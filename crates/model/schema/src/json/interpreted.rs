@@ -1,8 +1,9 @@
-//! The keywords through which the library applies a [`Pattern`].
+//! The keywords through which `jsonschema` applies a [`Pattern`].
 //!
 //! A custom keyword cannot apply subschemas, and sees a member of an object without its name. So
-//! `patternProperties` takes two keywords: one notes the names of an object's members by the addresses
-//! of their values, and the other is the condition of an `if` under `additionalProperties`.
+//! `patternProperties` takes two keywords: one notes the names of an object's members by the
+//! addresses of their values, and the other is the condition of an `if` under
+//! `additionalProperties`.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -37,7 +38,8 @@ pub(super) enum Condition {
 
 impl<'i> Keyword<'i> for Condition {
     fn validate(&self, _: &'i Value) -> Result<(), ValidationError<'i>> {
-        // The library only calls `is_valid` on the condition of an `if`.
+        // This keyword appears only in the condition of an `if`, for which `jsonschema` calls
+        // `is_valid` and never `validate`.
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::graph::{Argument, Types};
 
-/// A version of JSON Schema.
+/// A version of JSON Schema. Drafts are compared by age, so the variants must stay oldest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Draft {
     V4,
@@ -43,8 +43,9 @@ impl Draft {
     }
 }
 
-/// Whether a schema has such a keyword at any depth. The name of a property is not a keyword, and
-/// neither is a member of a value such as a default. The parser has bounded the depth.
+/// Whether `schema` has, at any depth, a keyword that `is_wanted` accepts. The names of properties
+/// are not keywords, and neither are the members of a value such as a default. The recursion is
+/// safe, because the parser has bounded the depth.
 fn has_keyword(schema: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
     let is_within = |schema: &Value| has_keyword(schema, is_wanted);
     let is_in_argument = |name: &str, argument: &Value| match name {

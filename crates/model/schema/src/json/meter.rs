@@ -1,9 +1,10 @@
 //! Bounds the time and the stack of one validation.
 //!
-//! The library has no such bounds, and a small schema with nested alternatives can take exponential
-//! time. So every subschema is compiled as `{"if": {METER}, "then": SUBSCHEMA}`. The custom keyword
-//! counts steps. When none are left it is false, the remaining subschemas are skipped, and the caller
-//! discards the result. The library passes no context to a keyword, so the count is thread-local.
+//! `jsonschema` has no such bounds, and a small schema with nested alternatives can take
+//! exponential time. So every subschema is compiled as `{"if": {METER}, "then": SUBSCHEMA}`. The
+//! custom keyword counts steps. When none are left it is false, the remaining subschemas are
+//! skipped, and the caller discards the result. `jsonschema` passes no context to a keyword, so the
+//! count is thread-local.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -14,16 +15,17 @@ use serde_json::Value;
 
 use super::graph::{Argument, Node, size};
 
-/// The stack that a validation may use, which is half of that of an ordinary thread.
+/// Maximum stack that a validation may use: half of the stack of an ordinary thread.
 const STACK_BYTES_MAX: usize = 1 << 20;
 /// Strings and names are charged for each block of this size.
 const BLOCK_BYTES: usize = 16;
-/// What the name of a property counts in addition to its text.
+/// The bytes that the name of a property counts in addition to its length.
 const NAME_OVERHEAD_BYTES: usize = 4;
 const ARGUMENTS_PER_STEP: usize = 16;
 const ITEMS_PER_STEP: usize = 4;
 const STEPS_PER_HASHED_VALUE: usize = 4;
-/// The library divides by a fraction with integers of arbitrary size.
+/// The steps that a `multipleOf` with a fraction counts as. It is expensive, because `jsonschema`
+/// divides with integers of arbitrary size.
 const DIVISION_STEPS: usize = 100;
 const CHEAP_PATTERN_STATES: usize = 4;
 
@@ -109,7 +111,8 @@ impl Meter {
 
 impl<'i> Keyword<'i> for Meter {
     fn validate(&self, _: &'i Value) -> Result<(), ValidationError<'i>> {
-        // The library only calls `is_valid` on the condition of an `if`.
+        // This keyword appears only in the condition of an `if`, for which `jsonschema` calls
+        // `is_valid` and never `validate`.
         Ok(())
     }
 
@@ -160,8 +163,8 @@ fn states(pattern: &str) -> usize {
     total
 }
 
-/// `uniqueItems`. The library's hash ignores the nesting of arrays, so a value can be built on which
-/// it takes quadratic time.
+/// `uniqueItems`. `jsonschema`'s hash ignores the nesting of arrays, so a value can be built on
+/// which it takes quadratic time.
 pub(super) struct UniqueItems;
 
 impl<'i> Keyword<'i> for UniqueItems {

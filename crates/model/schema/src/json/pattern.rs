@@ -1,9 +1,9 @@
-//! Matches the regular expressions that the library's linear engine refuses: those with look-around,
-//! and those whose repetitions make the automaton too large.
+//! Matches the regular expressions that `jsonschema`'s linear engine refuses: those with
+//! look-around, and those whose repetitions make the automaton too large.
 //!
-//! The library also has a backtracking engine, but its time is not bounded, and it counts a match that
-//! it abandons as a mismatch. This interpreter maps the positions at which an expression may start to
-//! those at which it may end, and counts its steps.
+//! `jsonschema` also has a backtracking engine, but its time is not bounded, and it counts a match
+//! that it abandons as a mismatch. This interpreter maps the positions at which an expression may
+//! start to those at which it may end, and counts its steps.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,18 @@ use regex_syntax::hir::{Class, Hir, HirKind, Literal, Look, Repetition};
 use super::meter;
 use crate::limits::PATTERN_BYTES_MAX;
 
-/// Translating a pattern takes quadratic time, and a class such as `\p{L}` takes kilobytes.
+/// Maximum length of an interpreted pattern. Translating a pattern takes quadratic time, and a
+/// single class such as `\p{L}` takes kilobytes of memory.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 /// The memory of one node of an expression, without its ranges.
 const NODE_BYTES: usize = 128;
-/// This also bounds the memory for positions.
+/// The steps that each position in the text counts as when the interpreter tracks it. The limit on
+/// steps therefore also bounds the memory for positions.
 const STEPS_PER_POSITION: usize = 4;
 const LITERAL_BYTES_PER_STEP: usize = 64;
-/// The parser has no look-around, so each becomes a group with a name that ECMAScript forbids.
+/// The opening of each kind of look-around, and the prefix of the group name that replaces it.
+/// `regex_syntax` cannot parse look-around. ECMAScript forbids dots in group names, so these cannot
+/// collide with the pattern's own names.
 const LOOK_AROUND: [(&str, &str); 4] =
     [("(?=", "ahead.is."), ("(?!", "ahead.not."), ("(?<=", "behind.is."), ("(?<!", "behind.not.")];
 
@@ -29,7 +33,7 @@ const LOOK_AROUND: [(&str, &str); 4] =
 pub(super) struct Pattern(Hir);
 
 impl Pattern {
-    /// The error continues the sentence "the regular expression …".
+    /// Parses a regular expression. The error continues the sentence "the regular expression …".
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("has more than {TEXT_BYTES_MAX} bytes; simplify it"));
@@ -51,7 +55,8 @@ impl Pattern {
         }
     }
 
-    /// Call this inside [`meter::run`].
+    /// Whether the pattern matches anywhere in `text`. It must be called inside [`meter::run`],
+    /// whose steps it spends.
     pub(super) fn is_match(&self, text: &str) -> bool {
         let is_anchored = matches!(
             self.0.kind(),

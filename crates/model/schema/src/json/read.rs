@@ -16,14 +16,18 @@ use crate::limits::{NODES_MAX, PATTERNS_MAX, TOTAL_BYTES_MAX};
 
 /// The base URI of a document without `$id`.
 const BASE: &str = "schema:///";
-/// The length of a URI. Every `$id` and `$ref` is resolved against the enclosing `$id`.
+/// Maximum length of a resolved URI. Every `$id` and `$ref` is resolved against the enclosing
+/// `$id`, so a long one would be copied many times.
 const URI_BYTES_MAX: usize = 2_048;
-/// An error shortens a path and a pattern, so that the advice after them is not cut off.
+/// Maximum length of the path that an error quotes. The whole message is limited too, so a longer
+/// path could cut off the advice after it.
 const PATH_BYTES_MAX: usize = 256;
 const QUOTED_PATTERN_BYTES_MAX: usize = 128;
-/// Unlike its references, the schema itself has no name.
+/// The document name of the schema itself. It is empty, because only references have names.
 const ROOT_NAME: &str = "";
-/// The values that the graph copies. No text has more, unless a `$ref` leads into such a value.
+/// Maximum number of JSON values that the graph copies from `default`, `const` and `enum`. A value
+/// takes at least two bytes of text, so the limit is reached only if a `$ref` leads into one of
+/// these arguments, whose contents are then copied again.
 const COPIED_VALUES_MAX: usize = TOTAL_BYTES_MAX / 2;
 
 /// A value in one of the documents, by identity.

@@ -22,14 +22,15 @@ use crate::limits::{PATTERN_BYTES_MAX, STACK_BYTES};
 const METER: &str = "x-meter";
 const CONDITION: &str = "x-condition";
 const UNIQUE_ITEMS: &str = "x-unique-items";
-/// The number of subschemas that an ordinary stack can drop, if each owns the next.
+/// Maximum number of subschemas in a validator that is dropped on the caller's thread. Dropping may
+/// recurse once per subschema, so a larger validator is dropped on a thread with a large stack.
 const DROP_IN_PLACE_MAX: usize = 250;
 
-/// The regular expressions that the library does not compile, by their text.
+/// The regular expressions that `jsonschema` does not compile, by their text.
 pub(super) type Interpreted = BTreeMap<String, Arc<Pattern>>;
 
 pub(super) struct Validator {
-    /// `None` only while it is dropped.
+    /// The validator that `jsonschema` has compiled. It is `None` only during `drop`.
     compiled: Option<jsonschema::Validator>,
     node_count: usize,
 }
@@ -38,7 +39,8 @@ impl Validator {
     pub(super) fn new(graph: &Graph, interpreted: Interpreted) -> Result<Self, InvalidSchema> {
         let document = generate_document(graph, &interpreted)?;
 
-        // An interpreted pattern counts its own steps.
+        // The patterns that the meters need not charge by their size: an interpreted pattern counts
+        // its own steps, and a repeated class is matched by counting characters.
         let cheap_patterns: BTreeSet<&str> = graph
             .patterns
             .keys()
@@ -122,12 +124,14 @@ fn options() -> ValidationOptions<'static> {
 }
 
 pub(super) fn library_compiles(pattern: &str) -> bool {
-    // The library has other shortcuts for `pattern` than for `patternProperties`, so try both.
+    // `jsonschema` optimizes `pattern` and `patternProperties` differently, and may accept an
+    // expression in only one of them. So try both.
     let names = json!({"patternProperties": {pattern: false}, "additionalProperties": false});
     options().build(&json!({"pattern": pattern, "items": names})).is_ok()
 }
 
-/// For a pattern such as `^.{1,5000}$`, the library only counts characters.
+/// Whether the pattern only repeats one character class, as `^.{1,5000}$` does. `jsonschema` then
+/// counts characters instead of running an automaton.
 fn is_repeated_class(pattern: &str) -> bool {
     to_rust_regex(pattern)
         .is_ok_and(|it| matches!(search_form(pattern, &it), Some(Search::RepeatedClass(_))))
@@ -242,7 +246,9 @@ fn with_conditions(
     schema
 }
 
-/// The library would count every property as evaluated by the conditions on names.
+/// Refuses an interpreted pattern in any `patternProperties` that applies to the same value as the
+/// subschema `id`, which has `unevaluatedProperties`. An interpreted pattern is applied through
+/// `additionalProperties`, so `jsonschema` would count every property as evaluated.
 fn check_evaluated(graph: &Graph, id: Id, interpreted: &Interpreted) -> Result<(), InvalidSchema> {
     if let Some(pattern) =
         graph[id].map("patternProperties").keys().find(|it| interpreted.contains_key(*it))
@@ -259,8 +265,9 @@ fn check_evaluated(graph: &Graph, id: Id, interpreted: &Interpreted) -> Result<(
     Ok(())
 }
 
-/// The schemas that replace `anyOf` or `oneOf`. If one of these fails, the library collects every
-/// error of every alternative, which takes unbounded memory. It does not for the condition of an `if`.
+/// The schemas that replace `anyOf` or `oneOf`. If one of these fails, `jsonschema` collects every
+/// error of every alternative, which takes unbounded memory. It does not for the condition of an
+/// `if`.
 fn union_schemas(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value> {
     let mut all_types = Types::NONE;
     let mut by_type = Vec::new();
@@ -275,7 +282,8 @@ fn union_schemas(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value
         all_types = all_types | types;
         by_type.push(json!({"if": {"type": types.to_value()}, "then": link(id)}));
     }
-    // The type selects the alternative, so an error can name the position inside it.
+    // No two alternatives share a type, so the value's type selects one. An error can then name the
+    // position inside that alternative.
     by_type.push(json!({"type": all_types.to_value()}));
     by_type
 }

@@ -16,7 +16,8 @@ use crate::binary::{IDENTIFIER_RULE, is_identifier};
 use crate::error::{InvalidSchema, quote};
 use crate::limits::{NAME_BYTES_MAX, PROTOBUF_DEPTH_MAX};
 
-/// The pool searches the list of extensions once for each field in a custom option.
+/// Maximum number of extensions in a schema and its references. The descriptor pool searches all of
+/// them for each field in a custom option.
 const EXTENSIONS_MAX: usize = 1_000;
 
 /// Checks a schema and its references.
@@ -65,7 +66,8 @@ impl Checker {
         depth: usize,
     ) -> Result<(), InvalidSchema> {
         let name = checked_full_name(scope, message.name())?;
-        // The pool would read the options of all files with this definition.
+        // Refuse a redefinition of a built-in options message, because the descriptor pool would
+        // use it to read the options of all files.
         if scope == "google.protobuf" && name.ends_with("Options") {
             return Err(error(
                 &name,
@@ -135,7 +137,8 @@ fn check_field(scope: &str, field: &FieldDescriptorProto) -> Result<(), InvalidS
     Ok(())
 }
 
-/// In proto2, protoc only warns of equal JSON names. The pool refuses them without naming the fields.
+/// Refuses two fields with the same JSON name. In proto2, protoc only warns of them, and the
+/// descriptor pool refuses them without naming the fields.
 fn check_json_names(message: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
     let mut owners = BTreeMap::new();
     for field in fields {
@@ -168,7 +171,8 @@ fn check_enum(scope: &str, enum_type: &EnumDescriptorProto) -> Result<(), Invali
     )
 }
 
-/// Java's serializer writes map entries as messages with this option, which is uninterpreted in a text.
+/// Whether the message has the option `map_entry`. Java's serializer writes map entries as explicit
+/// messages with that option, which in a parsed text is still among the uninterpreted options.
 fn is_map_entry(message: &DescriptorProto) -> bool {
     message.options.as_ref().is_some_and(|options| {
         options.map_entry()
@@ -202,7 +206,8 @@ fn check_map_entry(name: &str, entry: &DescriptorProto) -> Result<(), InvalidSch
     ))
 }
 
-/// The pool creates an error for each field in each range, so overlaps would multiply them.
+/// Refuses ranges of numbers that are empty or overlap. The descriptor pool creates an error for
+/// each field in each range, so overlapping ranges would multiply its memory.
 fn check_ranges(
     name: &str,
     inclusive: impl Iterator<Item = (i64, i64)>,

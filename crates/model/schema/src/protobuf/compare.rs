@@ -53,7 +53,9 @@ impl Comparison<'_> {
         }
     }
 
-    /// A value may be of any message that the writer declares, so the reader needs each of them.
+    /// Pairs each of the writer's messages with the reader's message of the same name, and reports
+    /// those that the reader lacks. It needs all of them, because a value may be of any message
+    /// that the writer declares.
     fn match_declarations(&mut self, reader_ids: &[Id], writer_ids: &[Id]) {
         let reader = self.reader;
         let writer = self.writer;
@@ -122,7 +124,9 @@ impl Comparison<'_> {
         for written in &writer.fields {
             let read = reader.field_or_extension(written.number);
             let namesake = by_name.get(&written.name).copied();
-            // A new number is the usual way to change a type, unless another field had either number.
+            // The reader's field of the same name, if it counts as renumbered. A new number
+            // together with a new type is the usual way to replace a field, so that is accepted,
+            // unless another field uses either number.
             let moved = namesake.filter(|namesake| {
                 let is_same_type = namesake.type_name == written.type_name
                     || matches!((namesake.range, written.range), (Range::Enum(_), Range::Enum(_)));
@@ -186,7 +190,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// Readers truncate an integer that does not fit, without an error.
+    /// Whether the reader's type can hold every integer of the writer's type. Readers truncate an
+    /// integer that does not fit, without an error.
     fn contains_range(&self, reader: Range, writer: Range) -> bool {
         let needed = match writer {
             Range::Integer(integer) => integer,
@@ -231,7 +236,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// A reader keeps one field of a oneof, so it loses data if the writer can set two of them.
+    /// Reports each oneof of the reader in which the writer can set two fields at once. The reader
+    /// would keep only one of them.
     fn compare_oneofs(&mut self, reader: &Message, writer: &Message, path: &str) {
         // The writer's fields in each of the reader's oneofs.
         let mut members = BTreeMap::<_, Vec<_>>::new();
@@ -285,8 +291,9 @@ impl Comparison<'_> {
     }
 }
 
-/// The reader of a single value keeps only the last of a list, and ignores packed numbers. Confluent's
-/// registry also refuses a number whose label is written in both schemas and differs.
+/// The kind of finding if the change of a field's label is incompatible. A reader that expects a
+/// single value keeps only the last item of a list, and ignores packed numbers. Confluent's
+/// registry also refuses a numeric field whose label is explicit in both schemas and differs.
 fn label_change(read: &Field, written: &Field) -> Option<&'static str> {
     let is_number = |field: &Field| {
         !matches!(field.encoding, Encoding::Bytes { .. } | Encoding::Message(_) | Encoding::Map(_))

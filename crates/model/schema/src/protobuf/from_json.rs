@@ -178,7 +178,8 @@ impl Writer<'_> {
                 WireType::Delimited.write(field.number, &packed, &mut out);
             }
         } else {
-            // Serializers omit a default, and equal keys must have equal bytes.
+            // Serializers omit a field that has its default value. Do the same, because equal
+            // record keys must have equal bytes.
             let content = self.encode_value(field, json, depth)?;
             let is_default = if wire_type == WireType::Delimited {
                 content.is_empty()

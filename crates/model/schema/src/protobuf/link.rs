@@ -104,11 +104,13 @@ impl Linker<'_> {
     }
 
     fn load_source(&mut self, path: &str) -> Result<Source, InvalidSchema> {
-        // Some serializers register these too, but options must be read with the pool's own definitions.
+        // The built-in files of `google/protobuf/` take precedence. Some serializers register them
+        // as references, but options must be read with the pool's own definitions.
         if let Some(file) = DescriptorPool::global().get_file_by_name(path) {
             return Source::from_proto(file.file_descriptor_proto().clone());
         }
-        // Of two versions of one file, the later one is closer to the schema.
+        // If two references have this name, take the later one. References are listed after those
+        // that they refer to, so it is the more direct one.
         if let Some(reference) = self.references.iter().rfind(|reference| reference.name == path) {
             return self.read(&reference.text).map_err(|error| error.in_reference(path));
         }

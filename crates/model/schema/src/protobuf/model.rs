@@ -28,13 +28,13 @@ pub(super) struct Message {
     pub(super) full_name: String,
     /// The name without the package: `Outer.Inner`.
     pub(super) local_name: String,
-    /// Sorted by number.
+    /// The fields, sorted by number.
     pub(super) fields: Vec<Field>,
-    /// By number.
+    /// The extensions of the message, by field number.
     pub(super) extensions: BTreeMap<u32, Field>,
     /// The numbers of the required fields, sorted.
     pub(super) required: Vec<u32>,
-    /// In the order of their declaration, with map entries.
+    /// The nested messages, including map entries, in the order of their declaration.
     pub(super) nested: Vec<Id>,
     pub(super) is_map_entry: bool,
     pub(super) is_imported: bool,
@@ -43,7 +43,7 @@ pub(super) struct Message {
 pub(super) struct Enum {
     pub(super) constants: BTreeMap<String, i32>,
     pub(super) numbers: BTreeSet<i32>,
-    /// A reader of a proto2 enum ignores the numbers that the enum does not declare.
+    /// Whether readers ignore the numbers that the enum does not declare, as they do in proto2.
     pub(super) is_closed: bool,
 }
 
@@ -83,7 +83,7 @@ pub(super) enum Encoding {
         is_utf8: bool,
     },
     Message(Id),
-    /// The id is that of the entry.
+    /// A map, with the id of the message that represents one of its entries.
     Map(Id),
 }
 

@@ -1,4 +1,5 @@
-//! Writes options, defaults and string literals. Unlike the library's text format, it sorts maps.
+//! Writes options, defaults and string literals. Unlike `prost-reflect`'s text format, it sorts
+//! maps.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -37,7 +38,8 @@ pub(super) fn assignments(options: &DynamicMessage, package: &str) -> Vec<Assign
 /// Removes the options declared with `retention = RETENTION_SOURCE`, as protoc does in descriptors.
 #[derive(Default)]
 pub(super) struct Stripper {
-    /// By the full name of a field. Reading a declaration at each use would take quadratic time.
+    /// Caches whether an option has source retention, by the full name of its field. Reading the
+    /// declaration at each use would take quadratic time.
     is_source_only: BTreeMap<String, bool>,
 }
 

@@ -18,8 +18,9 @@ pub(super) fn may_have_names(encoded: &[u8]) -> bool {
     encoded.windows("] :".len()).any(ends_name)
 }
 
-/// Whether the text starts with the bracket that closes a name. The parser puts one space between
-/// tokens, and no value follows a list.
+/// Whether `text` starts with the `]` that closes the name of an extension. Unlike the `]` of a
+/// list, it is followed by a value, which starts with `:`, `{` or `<`. The parser puts one space
+/// between tokens.
 fn ends_name(text: &[u8]) -> bool {
     matches!(text, [b']', b' ', b':' | b'{' | b'<', ..])
 }

@@ -55,7 +55,8 @@ impl Scanner {
                         ranges += 1;
                     }
                 }
-                // The parser would copy the options to each range.
+                // Refuse options on several ranges, because the parser would copy them to each
+                // range and so multiply their memory.
                 b'[' if ranges > 1 => {
                     return Err(InvalidSchema::malformed(
                         "a statement \"extensions\" has options and several ranges; write one \

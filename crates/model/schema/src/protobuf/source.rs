@@ -43,7 +43,8 @@ struct EncodedParts {
 }
 
 pub(super) struct Source {
-    /// It lacks the custom options of a descriptor, because decoding drops unknown fields.
+    /// The decoded file. If it came from a descriptor, it lacks the custom options, because
+    /// decoding drops unknown fields.
     pub(super) proto: FileDescriptorProto,
     pub(super) imports: Imports,
     pub(super) is_descriptor: bool,
@@ -58,7 +59,8 @@ impl Source {
             return Err(InvalidSchema::malformed("the schema is empty"));
         }
 
-        // Every declaration in a text has punctuation that base64 lacks.
+        // The input is either `.proto` text or a descriptor in base64. Every declaration in a text
+        // has punctuation that base64 lacks.
         if !trimmed.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)) {
             scanner.scan_text(text)?;
             return Self::from_proto(parse_text(&with_full_ranges(text))?);
@@ -121,7 +123,8 @@ fn with_full_ranges(text: &str) -> String {
     while start < text.len() {
         let end = start + token_length(&text.as_bytes()[start..]);
         if !matches!(text.as_bytes()[start], b'/' | b'#' | 0..=b' ') {
-            // A token may be a part of a character, which the parser refuses.
+            // `get` fails if the token is one byte of a longer character. That can be ignored here,
+            // because the parser refuses the character later.
             let token = text.get(start..end).unwrap_or_default();
             if let (["extensions", number], "[") = (previous_tokens, token)
                 && number.starts_with(|first: char| first.is_ascii_digit())

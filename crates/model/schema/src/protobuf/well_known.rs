@@ -78,12 +78,12 @@ fn encode_duration(text: &str) -> Option<Vec<u8>> {
     Some(duration.encode_to_vec())
 }
 
-/// The years 1 to 9999.
+/// Whether the timestamp is in Protobuf's range, the years 1 to 9999.
 fn is_valid_timestamp(time: &Timestamp) -> bool {
     (-62_135_596_800..253_402_300_800).contains(&time.seconds) && time.normalized() == *time
 }
 
-/// Up to 10,000 years.
+/// Whether the duration is in Protobuf's range of about 10,000 years.
 fn is_valid_duration(duration: &Duration) -> bool {
     duration.seconds.unsigned_abs() <= 315_576_000_000 && duration.normalized() == *duration
 }

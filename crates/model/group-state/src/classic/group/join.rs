@@ -66,7 +66,8 @@ impl Group {
 
         let is_unchanged = is_same_type
             && previous.as_ref().is_some_and(|it| it.protocols == self.members[&id].protocols);
-        // A member that sends a request on a new connection no longer reads the old one.
+        // If an earlier request of the member is still waiting, reject it. The member has
+        // reconnected, and no longer reads the old connection.
         let status = previous.as_ref().map_or(Status::Idle, |previous| previous.status);
         reject_waiting(&mut self.outputs, status, Rejection::RebalanceInProgress);
 
@@ -225,8 +226,9 @@ impl Group {
             && self.topics_of(previous) == self.topics_of(&self.members[id])
     }
 
-    /// Responds to a restarted static member with the current generation. A leader must not assign
-    /// again. If its client cannot be told so, the response names its previous id as the leader.
+    /// Responds to a restarted static member with the current generation. If the member is the
+    /// leader, it must not compute a new assignment. A client that does not understand
+    /// `skip_assignment` is told that `previous_id` leads, so that it acts as a follower.
     fn resume(
         &mut self,
         request: RequestId,

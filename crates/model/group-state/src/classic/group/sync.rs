@@ -70,7 +70,7 @@ impl Group {
 
         self.member_bytes = self.member_bytes - freed_bytes + added_bytes;
         for (id, member) in &mut self.members {
-            // A slice of the request would keep the whole request in memory.
+            // Copy the assignment, because a slice would keep the whole request in memory.
             let copy = assignments.get(id).map(|assignment| Bytes::copy_from_slice(assignment));
             member.assignment = copy.unwrap_or_default();
         }

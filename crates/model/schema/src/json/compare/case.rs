@@ -9,7 +9,8 @@ use crate::json::graph::{ANY, Id, Types, text_size};
 /// The values of some types that match all of some subschemas of the writer.
 #[derive(Clone)]
 pub(super) struct Case {
-    /// Includes the targets of `$ref` and `allOf`, and one alternative of each `anyOf` and `oneOf`.
+    /// The writer's subschemas that all values of the case match. They include the targets of
+    /// `$ref` and `allOf`, and one alternative of each `anyOf` and `oneOf`.
     pub(super) parts: Vec<Id>,
     pub(super) types: Types,
 }
@@ -148,7 +149,8 @@ impl<'a> Comparison<'a> {
             return false;
         }
 
-        // A conditional subschema may declare the property.
+        // The writer may still send the property if `then`, `else` or `dependentSchemas` declares
+        // it, so search those subschemas too.
         let writer = self.writer;
         let mut pending = Vec::new();
         for node in case.parts.iter().map(|part| &writer[*part]) {

@@ -34,7 +34,8 @@ impl Comparison<'_> {
             .unwrap_or(usize::MAX);
 
         let mut is_covered = true;
-        // Position `prefix_length` stands for all later ones.
+        // All items from `prefix_length` on have the same subschemas, so only the first of them is
+        // compared.
         for index in (0..=prefix_length).take(items_max) {
             if self.steps_left == 0 {
                 return false;

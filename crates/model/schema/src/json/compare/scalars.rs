@@ -28,7 +28,7 @@ const RULES: [(&str, Types, &str, &str); 14] = [
     ("uniqueItems", Types::ARRAY, "UNIQUE_ITEMS_ADDED", "UNIQUE_ITEMS_ADDED"),
     ("minProperties", Types::OBJECT, "MIN_PROPERTIES_ADDED", "MIN_PROPERTIES_INCREASED"),
     ("maxProperties", Types::OBJECT, "MAX_PROPERTIES_ADDED", "MAX_PROPERTIES_DECREASED"),
-    // Values are not validated against a format, but readers parse them by it.
+    // Validation ignores `format`, but readers use it to parse values, so a change can break them.
     ("format", Types::STRING_OR_NUMBER, "FORMAT_ADDED", "FORMAT_CHANGED"),
 ];
 
