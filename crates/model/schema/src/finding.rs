@@ -6,7 +6,7 @@ use crate::error::shorten;
 use crate::limits::FINDINGS_MAX;
 
 /// Maximum length of a finding's path, and of each part of a schema that a finding quotes.
-const FRAGMENT_BYTES_MAX: usize = 256;
+pub(crate) const FRAGMENT_BYTES_MAX: usize = 256;
 
 /// The fragment of a schema that has nothing at the path of a finding.
 pub(crate) const ABSENT: &str = "";

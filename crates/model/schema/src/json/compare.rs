@@ -177,7 +177,7 @@ impl Comparison<'_> {
             values.iter().filter(|value| !self.accepts(self.reader_schema, id, value)).collect();
         let Some(first) = refused.first() else { return true };
 
-        let is_type_refused = !reader[id].types.overlaps(Types::of(first));
+        let is_type_refused = !reader[id].types.overlaps(Types::narrowest_named(first));
         let kind = if is_type_refused { "TYPE_CHANGED" } else { "ENUM_ARRAY_NARROWED" };
         let refused_list = fmt::from_fn(|f| {
             write!(f, "{first}")?;

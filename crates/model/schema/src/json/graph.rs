@@ -6,7 +6,8 @@ use std::{fmt, slice};
 
 use serde_json::{Value, json};
 
-use crate::error::InvalidSchema;
+use crate::error::{InvalidSchema, shorten};
+use crate::finding::FRAGMENT_BYTES_MAX;
 use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, NODES_MAX};
 
 /// The position of a subschema in its graph.
@@ -16,9 +17,10 @@ pub(super) const ANY: Id = 0;
 /// The schema `false`.
 pub(super) const NOTHING: Id = 1;
 
-/// The keywords whose subschemas apply to the value itself, and not to its members.
-const IN_PLACE: [&str; 9] =
-    ["$ref", "allOf", "anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas"];
+/// The keywords whose subschemas apply to the value itself, and not to its members, but which a
+/// valid value need not match.
+const CONDITIONAL_KEYWORDS: [&str; 7] =
+    ["anyOf", "oneOf", "not", "if", "then", "else", "dependentSchemas"];
 /// Maximum number of subschemas and properties that apply to one value, once all references are
 /// expanded. A small schema can expand exponentially by using each definition twice.
 const EXPANDED_MAX: usize = 2 * NODES_MAX;
@@ -63,12 +65,11 @@ impl Types {
     /// The argument of `type` that admits these types.
     pub(super) fn to_value(self) -> Value {
         let mut names = Vec::new();
-        let mut rest = self;
+        // The name "number" includes the integers, so at most one of the two names is listed.
+        let omitted = if self.overlaps(Self::FRACTION) { Self::INTEGER } else { Self::NUMBER };
         for (name, types) in Self::NAMES {
-            let is_too_wide = types == Self::NUMBER && !rest.overlaps(Self::FRACTION);
-            if rest.overlaps(types) && !is_too_wide {
+            if self.overlaps(types) && types != omitted {
                 names.push(name);
-                rest = rest & !types;
             }
         }
         if let [name] = names[..] { name.into() } else { names.into() }
@@ -76,7 +77,7 @@ impl Types {
 
     /// The narrowest type name that admits `value`. JSON Schema has no name for fractions alone, so
     /// for 1.5 this is `NUMBER`, which includes `INTEGER`.
-    pub(super) fn of(value: &Value) -> Self {
+    pub(super) fn narrowest_named(value: &Value) -> Self {
         match value {
             Value::Null => Self::NULL,
             Value::Bool(_) => Self::BOOLEAN,
@@ -175,6 +176,9 @@ pub(super) fn text_size(text: &str) -> usize {
 }
 
 /// One subschema, without its annotations.
+///
+/// Each keyword has one form of [`Argument`], which follows from its `Kind` in `keyword.rs`. The
+/// accessor of another form treats the keyword as absent.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     /// The keywords and their arguments, in the spelling of draft 2020-12. The names in `required`
@@ -240,13 +244,17 @@ impl Node {
         [self.list("anyOf"), self.list("oneOf")].into_iter().filter(|ids| !ids.is_empty())
     }
 
-    /// The subschemas that apply to the value itself.
-    pub(super) fn in_place(&self) -> Vec<Id> {
-        IN_PLACE
-            .iter()
-            .filter_map(|it| self.keywords.get(it))
+    /// The subschemas of the [`CONDITIONAL_KEYWORDS`].
+    fn conditionals(&self) -> impl Iterator<Item = Id> {
+        CONDITIONAL_KEYWORDS
+            .into_iter()
+            .filter_map(|keyword| self.keywords.get(keyword))
             .flat_map(Argument::children)
-            .collect()
+    }
+
+    /// The subschemas that apply to the value itself, and not to its members.
+    pub(super) fn in_place(&self) -> Vec<Id> {
+        self.conjuncts().chain(self.conditionals()).collect()
     }
 }
 
@@ -274,6 +282,13 @@ enum Expansion {
     Known(Extent),
 }
 
+/// Which keywords of a subschema are shown.
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    All,
+    Only(&'a [&'a str]),
+}
+
 impl Graph {
     pub(super) fn new() -> Self {
         // The first two nodes are `ANY`, without keywords, and `NOTHING`, with an empty `enum`.
@@ -288,7 +303,7 @@ impl Graph {
         let mut expansions = vec![Expansion::Unknown; self.nodes.len()];
         let mut unevaluated_size = 0;
         for id in 0..self.nodes.len() {
-            let Extent { size, .. } = self.expand(id, 0, &mut expansions)?;
+            let Extent { size, .. } = self.analyze_node(id, 0, &mut expansions)?;
             // For each of these two keywords, the `jsonschema` crate compiles all subschemas that
             // apply to the same value again. So their total size needs a limit too.
             if self[id].has("unevaluatedProperties") || self[id].has("unevaluatedItems") {
@@ -321,20 +336,24 @@ impl Graph {
         while let Some(Part { id: part, is_certain }) = pending.pop() {
             let node = &self[part];
             let names = node.map("properties").keys();
-            if node.has("additionalProperties")
-                || (part != id
-                    && (node.has("patternProperties") || node.has("unevaluatedProperties")))
-                || names.clone().any(|name| !is_certain || name.len() > NAME_BYTES_MAX)
-            {
+
+            // The replacement lists the evaluated properties by name. Only the patterns of `id`
+            // itself need no listing, because `additionalProperties` respects them.
+            let evaluates_all_properties = node.has("additionalProperties")
+                || (part != id && node.has("unevaluatedProperties"));
+            let has_inherited_patterns = part != id && node.has("patternProperties");
+            let has_conditional_names = !is_certain && !node.map("properties").is_empty();
+            if evaluates_all_properties || has_inherited_patterns || has_conditional_names {
+                return;
+            }
+            // Each name is copied, possibly into many subschemas, so its length must be bounded.
+            if names.clone().any(|name| name.len() > NAME_BYTES_MAX) {
                 return;
             }
 
             inherited.extend(names.map(|name| (name.clone(), ANY)));
-            // The conjuncts are listed first.
-            let certain_count = if is_certain { node.conjuncts().count() } else { 0 };
-            for (index, child) in node.in_place().into_iter().enumerate() {
-                pending.push(Part { id: child, is_certain: index < certain_count });
-            }
+            pending.extend(node.conjuncts().map(|id| Part { id, is_certain }));
+            pending.extend(node.conditionals().map(|id| Part { id, is_certain: false }));
         }
 
         inherited.extend(self[id].map("properties").clone());
@@ -344,7 +363,9 @@ impl Graph {
         keywords.insert("additionalProperties", Argument::One(rest));
     }
 
-    fn expand(
+    /// Sets the `types` of `id` and of the subschemas that apply to the same value, and returns
+    /// their [`Extent`]. `level` is the depth of the recursion, and `expansions` is its cache.
+    fn analyze_node(
         &mut self,
         id: Id,
         level: usize,
@@ -368,7 +389,7 @@ impl Graph {
         let mut size =
             1 + self[id].map("properties").len() + self[id].map("patternProperties").len();
         for child in self[id].in_place() {
-            let child_extent = self.expand(child, level + 1, expansions)?;
+            let child_extent = self.analyze_node(child, level + 1, expansions)?;
             depth = depth.max(child_extent.depth + 1);
             size += child_extent.size;
         }
@@ -396,23 +417,33 @@ impl Graph {
             types = types & Types::union(alternatives.iter().map(|id| self[*id].types));
         }
         if let Some(values) = node.values() {
-            types = types & Types::union(values.iter().map(Types::of));
+            types = types & Types::union(values.iter().map(Types::narrowest_named));
         }
         types
     }
 
-    /// A subschema as JSON, with references expanded. The text of a recursive schema is endless, so
-    /// it must be written through `shorten`.
+    /// A subschema as JSON, with references expanded, and shortened to [`FRAGMENT_BYTES_MAX`].
     pub(super) fn show(&self, id: Id) -> impl fmt::Display {
-        self.show_keywords(id, &[])
+        self.show_selection(id, Selection::All)
     }
 
-    /// As [`show`](Self::show), but only with these keywords, unless the list is empty.
-    pub(super) fn show_keywords(&self, id: Id, only: &[&str]) -> impl fmt::Display {
-        fmt::from_fn(move |f| self.write(f, id, only))
+    /// Like [`Self::show`], but the top level has only the given `keywords`.
+    pub(super) fn show_keywords(&self, id: Id, keywords: &[&str]) -> impl fmt::Display {
+        self.show_selection(id, Selection::Only(keywords))
     }
 
-    fn write(&self, f: &mut fmt::Formatter<'_>, mut id: Id, only: &[&str]) -> fmt::Result {
+    fn show_selection(&self, id: Id, selection: Selection<'_>) -> impl fmt::Display {
+        let unbounded = fmt::from_fn(move |f| self.write(f, id, selection));
+        fmt::from_fn(move |f| f.write_str(&shorten(&unbounded, FRAGMENT_BYTES_MAX)))
+    }
+
+    /// Writes a subschema as JSON. For a recursive schema, this ends only when `f` fails.
+    fn write(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        mut id: Id,
+        selection: Selection<'_>,
+    ) -> fmt::Result {
         while self[id].keywords.len() == 1
             && let Some(target) = self[id].one("$ref")
         {
@@ -423,27 +454,29 @@ impl Graph {
         }
 
         let comma = |index| if index == 0 { "" } else { "," };
-        let keywords = self[id]
-            .keywords
-            .iter()
-            .filter(|(keyword, _)| only.is_empty() || only.contains(keyword));
+        let keywords = self[id].keywords.iter().filter(|(keyword, _)| match selection {
+            Selection::All => true,
+            Selection::Only(selected) => selected.contains(keyword),
+        });
         f.write_str("{")?;
         for (index, (keyword, argument)) in keywords.enumerate() {
             write!(f, "{}\"{keyword}\":", comma(index))?;
             match argument {
                 Argument::Value(value) => write!(f, "{value}")?,
-                Argument::One(id) => self.write(f, *id, &[])?,
+                Argument::One(id) => self.write(f, *id, Selection::All)?,
                 Argument::List(ids) => {
                     f.write_str("[")?;
                     for (index, id) in ids.iter().enumerate() {
-                        write!(f, "{}{}", comma(index), self.show(*id))?;
+                        f.write_str(comma(index))?;
+                        self.write(f, *id, Selection::All)?;
                     }
                     f.write_str("]")?;
                 }
                 Argument::Map(ids) => {
                     f.write_str("{")?;
                     for (index, (name, id)) in ids.iter().enumerate() {
-                        write!(f, "{}{name:?}:{}", comma(index), self.show(*id))?;
+                        write!(f, "{}{name:?}:", comma(index))?;
+                        self.write(f, *id, Selection::All)?;
                     }
                     f.write_str("}")?;
                 }
