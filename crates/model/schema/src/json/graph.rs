@@ -475,7 +475,8 @@ impl Graph {
                 Argument::Map(ids) => {
                     f.write_str("{")?;
                     for (index, (name, id)) in ids.iter().enumerate() {
-                        write!(f, "{}{name:?}:", comma(index))?;
+                        let name = Value::String(shorten(name, FRAGMENT_BYTES_MAX));
+                        write!(f, "{}{name}:", comma(index))?;
                         self.write(f, *id, Selection::All)?;
                     }
                     f.write_str("}")?;

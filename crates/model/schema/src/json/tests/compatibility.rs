@@ -255,3 +255,13 @@ fn an_object_that_unevaluated_properties_closes_may_gain_optional_properties() {
     }
     assert!(parse(&under("anyOf", &both)).unwrap().validate(br#"{"b": ""}"#).is_err());
 }
+
+#[test]
+fn a_finding_quotes_the_name_of_a_property_with_the_escapes_of_json() {
+    let old = parse(&json!({"type": "object"})).unwrap();
+    let new = parse(&json!({"not": {"properties": {"\u{1}": false}}})).unwrap();
+
+    let findings = compare(&new, &old, Backward, Strict);
+
+    assert_eq!(findings[0].new, r#"{"not":{"properties":{"\u0001":false}}}"#);
+}
