@@ -223,10 +223,11 @@ impl JournalDir<'_> {
     /// found (`reached`). That means journal data was lost.
     fn lost_newest(&self, reached: Option<Witness>) -> Result<Option<Witness>, OpenError> {
         let path = self.dir.join(witness::FILE_NAME);
-        if !self.disk.exists(&path) {
-            return Ok(None);
-        }
-        let stored = load(self.disk, &path).map_err(|error| io_error("read", &path, error))?;
+        let stored = match load(self.disk, &path) {
+            Ok(stored) => stored,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(io_error("read", &path, error)),
+        };
         let witness = Witness::decode(&stored);
         if reached.is_some_and(|reached| reached >= witness) {
             return Ok(None);

@@ -119,3 +119,14 @@ fn the_witness_has_the_documented_layout() {
     file.read_exact_at(&mut stored, 0).expect("read");
     assert_eq!(stored[..], expected);
 }
+
+#[test]
+fn a_witness_that_cannot_be_looked_up_does_not_count_as_absent() {
+    let dir = tempfile::tempdir().expect("create a directory");
+    // Every lookup of a link to itself fails, with an error other than `NotFound`.
+    std::os::unix::fs::symlink("NEWEST", dir.path().join("NEWEST")).expect("create the link");
+
+    let result = inspect(&*quipu_disk::real(), dir.path()).map(|_| ());
+
+    assert!(matches!(result, Err(OpenError::Io { action: "read", .. })), "{result:?}");
+}
