@@ -182,12 +182,7 @@ impl Writer {
 
         let started = Clock::thread_instant();
         quipu_failpoint::hit("journal.flush.before");
-        if !quipu_failpoint::is_planted("plant.journal.flush-skipped") {
-            let flushed = self.active.file.sync_data();
-            if !quipu_failpoint::is_planted("plant.journal.flush-error-ignored") {
-                flushed?;
-            }
-        }
+        self.sync_active_file()?;
         quipu_failpoint::hit("journal.flush.after");
 
         let duration = started.elapsed();
@@ -204,6 +199,18 @@ impl Writer {
         self.is_mark_due = true;
         self.free_files();
         Ok(())
+    }
+
+    fn sync_active_file(&self) -> io::Result<()> {
+        if quipu_failpoint::is_planted("plant.journal.flush-skipped") {
+            return Ok(());
+        }
+
+        let result = self.active.file.sync_data();
+        if quipu_failpoint::is_planted("plant.journal.flush-error-ignored") {
+            return Ok(());
+        }
+        result
     }
 
     /// Records in the witness file that the active file is the newest. Call this only directly
