@@ -20,9 +20,9 @@ const VERSION: u8 = 1;
 /// The number of ranges in a full page.
 pub(crate) const PAGE_RANGES: usize = 1_000;
 /// Size of a page's header: the version, and the offset of the previous page.
-const HEADER_BYTES: usize = 9;
+const HEADER_BYTES: usize = size_of::<u8>() + size_of::<u64>();
 /// Size of one encoded range: the producer id, the first offset and the offset of the marker.
-const RANGE_BYTES: usize = 24;
+const RANGE_BYTES: usize = size_of::<i64>() + 2 * size_of::<u64>();
 
 /// For each aborted transaction, its producer and first offset, and the offset of its marker.
 type Ranges = BTreeMap<(ProducerId, Offset), Offset>;

@@ -25,10 +25,21 @@ const QUEUES_SECTION: u8 = 1;
 const SLOTS_SECTION: u8 = 2;
 /// The kind of the section that holds the transactions. Persisted; never reuse.
 const TRANSACTIONS_SECTION: u8 = 3;
-const SECTION_HEADER_BYTES: usize = 5;
-const HEADER_BYTES: usize = 48;
-const PRODUCER_BYTES: usize = 12;
-const BATCH_BYTES: usize = 24;
+/// Size of a section's kind and length.
+const SECTION_HEADER_BYTES: usize = size_of::<u8>() + size_of::<u32>();
+/// Size of the version and the three reserved bytes after it.
+const PREAMBLE_BYTES: usize = 4;
+/// Size of the log start and the high watermark.
+const PROGRESS_BYTES: usize = 2 * size_of::<u64>();
+/// Size of the fields of a [`LogEnd`].
+const LOG_END_BYTES: usize = 3 * size_of::<u64>();
+/// Size of the fixed part of a checkpoint. The `u32` is the number of producers.
+const HEADER_BYTES: usize = PREAMBLE_BYTES + size_of::<u32>() + PROGRESS_BYTES + LOG_END_BYTES;
+/// Size of a producer's id, epoch and number of batches.
+const PRODUCER_BYTES: usize = size_of::<i64>() + size_of::<i16>() + size_of::<u16>();
+/// Size of a kept batch's sequence, record count, offset and timestamp.
+const BATCH_BYTES: usize =
+    size_of::<i32>() + size_of::<u32>() + size_of::<u64>() + size_of::<i64>();
 const CRC_BYTES: usize = 4;
 
 /// A partition's state, from which the partition continues after a restart. A snapshot carries the
@@ -230,28 +241,30 @@ impl PartitionCheckpoint {
     /// Never, because the size of the producer table is bounded.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        let Self { progress, end, producers, queues, slots, transactions } = self;
+
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
         bytes.put_u8(VERSION);
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
-        bytes.put_u64(self.progress.log_start().get());
-        bytes.put_u64(self.progress.high_watermark().get());
-        bytes.put_u64(self.end.segment.get());
-        bytes.put_u64(self.end.bytes);
-        bytes.put_u64(self.end.next.get());
+        bytes.put_u64(progress.log_start().get());
+        bytes.put_u64(progress.high_watermark().get());
+        bytes.put_u64(end.segment.get());
+        bytes.put_u64(end.bytes);
+        bytes.put_u64(end.next.get());
 
-        for (id, producer) in self.producers.iter() {
+        for (id, producer) in producers.iter() {
             put_producer(&mut bytes, id, producer);
         }
 
-        if *self.queues != Queues::default() {
-            put_section(&mut bytes, QUEUES_SECTION, &self.queues.encode());
+        if **queues != Queues::default() {
+            put_section(&mut bytes, QUEUES_SECTION, &queues.encode());
         }
-        if let Some(slots) = self.slots.encode() {
+        if let Some(slots) = slots.encode() {
             put_section(&mut bytes, SLOTS_SECTION, &slots);
         }
-        if let Some(transactions) = self.transactions.encode() {
+        if let Some(transactions) = transactions.encode() {
             put_section(&mut bytes, TRANSACTIONS_SECTION, &transactions);
         }
 
@@ -265,8 +278,7 @@ impl PartitionCheckpoint {
     /// [`InvalidCheckpoint`]. Arbitrary bytes are rejected without a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCheckpoint> {
         let mut fields = unseal(bytes)?;
-        // The version and the reserved bytes.
-        fields.advance(4);
+        fields.advance(PREAMBLE_BYTES);
         let producer_count = fields.get_u32();
         let log_start = fields.get_u64();
         let high_watermark = fields.get_u64();

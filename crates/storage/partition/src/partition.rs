@@ -462,7 +462,15 @@ impl Partition {
         state: PartitionCheckpoint,
         batches: &mut dyn Iterator<Item = Result<ValidatedBatch, E>>,
     ) -> Result<(), StorageError> {
-        let target = state.progress;
+        // `end` is not installed, because segment boundaries differ between replicas.
+        let PartitionCheckpoint {
+            progress: target,
+            end: _,
+            producers,
+            queues,
+            slots,
+            transactions,
+        } = state;
         if target.high_watermark() < self.progress.high_watermark()
             || target.log_start() < self.progress.log_start()
         {
@@ -501,16 +509,16 @@ impl Partition {
             "the log ends with the snapshot"
         );
 
-        self.producers = state.producers;
-        self.transactions = state.transactions;
+        self.producers = producers;
+        self.transactions = transactions;
         if quipu_failpoint::is_planted("plant.transaction.ranges-not-installed") {
             Arc::make_mut(&mut self.transactions).forget_aborted();
         }
         if !quipu_failpoint::is_planted("plant.streams.slots-not-installed") {
-            self.slots = state.slots;
+            self.slots = slots;
         }
         if !quipu_failpoint::is_planted("plant.queues.not-installed") {
-            self.queues.send_replace(state.queues);
+            self.queues.send_replace(queues);
         }
 
         self.is_dirty = true;

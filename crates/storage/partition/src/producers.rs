@@ -102,7 +102,7 @@ impl Producers {
         };
 
         let mut producer = self
-            .take(header.producer_id)
+            .remove(header.producer_id)
             .unwrap_or_else(|| Producer { epoch: header.producer_epoch, batches: VecDeque::new() });
         producer.push(header.producer_epoch, batch, batches_kept(self.by_id.len() + 1));
         debug_assert!(producer.is_valid(), "the kept batches have consecutive sequences");
@@ -117,7 +117,7 @@ impl Producers {
         debug_assert!(self.by_id.len() <= self.producers_max, "the producer table is bounded");
     }
 
-    fn take(&mut self, id: ProducerId) -> Option<Producer> {
+    fn remove(&mut self, id: ProducerId) -> Option<Producer> {
         let producer = self.by_id.remove(&id)?;
         self.by_last_offset.remove(&producer.last().base_offset);
         Some(producer)
