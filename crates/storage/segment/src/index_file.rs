@@ -17,15 +17,24 @@ const TIME_MAGIC: [u8; 4] = *b"QTIX";
 /// The format version of both files; there is only one so far. It is stored on disk, so never reuse
 /// a number.
 const VERSION: u8 = 1;
-const INDEX_HEADER_BYTES: usize = 64;
-/// The position of the numbers of epochs and entries in the header of the offset index.
-const COUNTS_AT: usize = 48;
-const TIME_HEADER_BYTES: usize = 40;
-/// The magic, the version and three reserved bytes.
+/// Size of the magic, the version and three reserved bytes, with which both files start.
 const PREAMBLE_BYTES: usize = 8;
+/// Size of a segment's first offset and end offset.
+const OFFSETS_BYTES: usize = 2 * size_of::<u64>();
+/// Size of a [`Summary`]: the offsets, the size of the log file and the largest timestamp.
+const SUMMARY_BYTES: usize = OFFSETS_BYTES + size_of::<u64>() + size_of::<i64>();
+/// The position of the numbers of epochs and entries in the header of the offset index. A reserved
+/// `u64` precedes them.
+const COUNTS_AT: usize = PREAMBLE_BYTES + SUMMARY_BYTES + size_of::<u64>();
+/// Size of the two counts in a header. In the time index, the second one is reserved.
+const COUNTS_BYTES: usize = 2 * size_of::<u32>();
 const CRC_BYTES: usize = 4;
-const EPOCH_BYTES: usize = 12;
-const ENTRY_BYTES: usize = 16;
+const INDEX_HEADER_BYTES: usize = COUNTS_AT + COUNTS_BYTES + 2 * CRC_BYTES;
+const TIME_HEADER_BYTES: usize = PREAMBLE_BYTES + OFFSETS_BYTES + COUNTS_BYTES + 2 * CRC_BYTES;
+/// Size of an [`EpochStart`]: an offset and a leader epoch.
+const EPOCH_BYTES: usize = size_of::<u64>() + size_of::<i32>();
+/// Size of an entry of either index: an offset, and a file position or a timestamp.
+const ENTRY_BYTES: usize = 2 * size_of::<u64>();
 /// Maximum size of an index file, which bounds how much is read from a damaged one. It is larger
 /// than the index of any 1 GiB segment.
 const FILE_BYTES_MAX: u64 = 1 << 30;
