@@ -40,15 +40,16 @@ impl Groups {
     /// # Errors
     /// If a row cannot be decoded.
     pub fn open(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<Self, InvalidRow> {
-        let mut opened = Self::default();
+        let mut floor = GroupEpoch::default();
+        let mut groups = BTreeMap::new();
         let mut classic = BTreeMap::new();
         let mut transactional_ids = BTreeMap::new();
         for (key, row) in rows {
             match key {
-                RowKey::Floor => opened.floor = row::decode::<FloorRow>(&row)?.floor,
+                RowKey::Floor => floor = row::decode::<FloorRow>(&row)?.floor,
                 RowKey::Group(name) => {
                     let row: GroupRow<Group> = row::decode(&row)?;
-                    opened.groups.insert(name, row.group);
+                    groups.insert(name, row.group);
                 }
                 RowKey::Classic(name) => {
                     classic.insert(name, row::decode::<GroupRow<SavedGroup>>(&row)?.group);
@@ -60,9 +61,11 @@ impl Groups {
         }
 
         Ok(Self {
+            groups,
             classic: SavedGroups::new(classic),
             transactions: Transactions::new(transactional_ids),
-            ..opened
+            floor,
+            stale_keys: BTreeSet::new(),
         })
     }
 
@@ -324,9 +327,8 @@ impl Groups {
     /// Never: every group has a JSON form.
     #[must_use]
     pub fn export(&self) -> Bytes {
-        let classic = self.classic().clone();
-        let transactions = self.transactions.all().clone();
-        row::encode_document(self.floor, &self.groups, classic, transactions)
+        let Self { groups, classic, transactions, floor, stale_keys: _ } = self;
+        row::encode_document(*floor, groups, classic.all().clone(), transactions.all().clone())
     }
 
     /// Loads the groups from a snapshot document. An empty document has no groups.

@@ -154,7 +154,7 @@ impl Transactions {
         id: &GroupName,
         command: TransactionCommand,
     ) -> Result<(Outcome, Option<GroupName>), Refusal> {
-        let Some(mut row) = self.take(id) else {
+        let Some(mut row) = self.remove(id) else {
             let TransactionCommand::Init { timeout_ms, fresh: producer, .. } = command else {
                 return Err(Refusal::UnknownProducer { id: id.clone() });
             };
@@ -194,11 +194,11 @@ impl Transactions {
             .filter(|(used_at, _)| now.get().saturating_sub(used_at.get()) >= IDLE_MS_MIN)
             .cloned()
             .ok_or(Refusal::TooManyTransactionalIds { limit })?;
-        self.take(&id);
+        self.remove(&id);
         Ok(Some(id))
     }
 
-    fn take(&mut self, id: &GroupName) -> Option<TransactionalId> {
+    fn remove(&mut self, id: &GroupName) -> Option<TransactionalId> {
         let row = self.ids.remove(id)?;
         self.busy.remove(id);
         self.idle.remove(&(row.used_at, id.clone()));

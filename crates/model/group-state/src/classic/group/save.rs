@@ -44,12 +44,13 @@ impl Group {
     /// progress, the members must join again, because their requests ended with the connections.
     #[must_use]
     pub fn load(saved: &SavedGroup, now: Duration) -> Self {
+        let SavedGroup { generation, is_stable, protocol_type, protocol, leader, members } = saved;
         let mut group = Self::default();
-        if saved.members.is_empty() {
+        if members.is_empty() {
             return group;
         }
 
-        for (id, saved) in &saved.members {
+        for (id, saved) in members {
             let member = Member {
                 instance: saved.instance.clone(),
                 client: saved.client.clone(),
@@ -70,11 +71,11 @@ impl Group {
 
         group.restart_deadline(now);
         Self {
-            phase: if saved.is_stable { Phase::Stable } else { Phase::Preparing },
-            generation: saved.generation,
-            protocol_type: saved.protocol_type.clone(),
-            protocol: saved.protocol.clone(),
-            leader: saved.leader.clone(),
+            phase: if *is_stable { Phase::Stable } else { Phase::Preparing },
+            generation: *generation,
+            protocol_type: protocol_type.clone(),
+            protocol: protocol.clone(),
+            leader: leader.clone(),
             last_change: "the members were taken over from the previous coordinator".to_owned(),
             changed_at: now,
             ..group
