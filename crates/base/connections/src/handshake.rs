@@ -12,7 +12,7 @@ use crate::connection::Connection;
 
 /// How long the node waits for a client's request before it rejects the connection anyway. A gRPC
 /// client shows the reason of a rejection only for a request that it has already sent.
-const REQUEST_WAIT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PREFACE_BYTES: u64 = 24;
 /// An empty SETTINGS frame, which must be a server's first frame (RFC 9113 §3.4).
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -122,7 +122,7 @@ fn is_abandoned(error: &HandshakeError) -> bool {
 pub async fn refuse_http2(mut connection: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
     // A client shows the reason only for a request that it has already sent. If no request arrives,
     // the connection is refused all the same.
-    let _ = tokio::time::timeout(REQUEST_WAIT, skip_to_request(&mut connection)).await;
+    let _ = tokio::time::timeout(REQUEST_TIMEOUT, skip_to_request(&mut connection)).await;
 
     let reason = &reason.as_bytes()[..reason.len().min(REASON_BYTES_MAX)];
     let payload_bytes =

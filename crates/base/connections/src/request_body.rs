@@ -29,7 +29,7 @@ use crate::connection::ConnectionHandle;
 const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 /// Total time that the node waits for the rest of one message. A client must send at least 300 KB/s
 /// for the largest message to arrive in time.
-const MESSAGE_WAIT: Duration = Duration::from_secs(60);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the prefix of each message: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 /// How many bytes tonic may allocate for each byte that has arrived. Withheld bytes are copied once
@@ -52,7 +52,7 @@ impl RequestBody {
         let chunks = Chunks::default();
         let timeout = MessageTimeout {
             clock: connection_handle.clock().clone(),
-            remaining: MESSAGE_WAIT,
+            remaining: MESSAGE_TIMEOUT,
             timer: None,
         };
         Self { body, connection_handle, chunks, unfinished_bytes: 0, timeout }
@@ -61,7 +61,7 @@ impl RequestBody {
     fn receive(&mut self, data: Bytes) -> Result<(), Status> {
         let has_completed_message = self.chunks.push(data);
         if has_completed_message {
-            self.timeout.remaining = MESSAGE_WAIT;
+            self.timeout.remaining = MESSAGE_TIMEOUT;
         }
 
         let unfinished_bytes = self.chunks.message.unfinished_bytes();
@@ -96,7 +96,7 @@ impl http_body::Body for RequestBody {
             let polled = Pin::new(&mut this.body).poll_frame(context);
             if polled.is_pending() && this.unfinished_bytes > 0 {
                 ready!(this.timeout.poll_expired(context));
-                let seconds = MESSAGE_WAIT.as_secs();
+                let seconds = MESSAGE_TIMEOUT.as_secs();
                 let status = format!("the rest of a message did not arrive within {seconds} s");
                 return Poll::Ready(Some(Err(Status::deadline_exceeded(status))));
             }
