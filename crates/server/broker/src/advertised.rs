@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use parking_lot::RwLock;
 use quipu_types::health::{CLIENT_LISTENER, Problem};
 
-/// The advertised addresses to which the node itself cannot connect, and which no client has used.
-/// An address that only outside clients can reach stops being a problem with their first request.
+/// Tracks the advertised addresses that are not yet known to work. An address is confirmed when the
+/// node connects to it or a client uses it. If only outside clients can reach an address, it is
+/// therefore reported as a problem until their first request.
 #[derive(Debug, Default)]
 pub struct Advertised {
-    /// By the name of the listener.
+    /// The addresses that are not confirmed yet, by the name of their listener.
     unconfirmed: RwLock<BTreeMap<String, Unconfirmed>>,
     /// The targets of `http.node-addresses` to which the node cannot connect, with the reason.
     mapped: RwLock<BTreeMap<String, String>>,

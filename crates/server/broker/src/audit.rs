@@ -12,10 +12,12 @@ use quipu_types::{Acks, PartitionId};
 use crate::Broker;
 use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
 
-/// How long a shutdown waits for the topic. The remaining records are sent after the next start.
+/// How long a shutdown waits for the topic `__audit` to store this node's audit records. The
+/// remaining records stay in the local audit file, and are sent after the next start.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 
-/// Stores the audit records of other nodes, which may record even if this node does not.
+/// Registers the handler of `AUDIT_APPEND`, by which a node sends its audit records to the leader
+/// of a partition of `__audit`. This node may be that leader even if its own audit log is off.
 pub(crate) fn serve_peers(broker: &Broker) {
     // The broker owns the handler, so a strong reference would form a cycle.
     let weak = Arc::downgrade(&broker.inner);
@@ -30,8 +32,9 @@ pub(crate) fn serve_peers(broker: &Broker) {
 }
 
 impl Broker {
-    /// Stops the audit log. An isolated node does not wait for the topic. Call it while the node's
-    /// Raft groups still run.
+    /// Stops the audit log, and waits briefly for the topic `__audit` to store the last records. An
+    /// isolated node cannot expect a quorum, so it does not wait. Call it while the node's Raft
+    /// groups still run.
     pub async fn stop_audit(&self) {
         let wait = if self.is_isolated() { Duration::ZERO } else { STOP_WAIT };
         self.audit().stop(wait).await;

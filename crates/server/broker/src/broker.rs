@@ -105,7 +105,8 @@ impl Broker {
         self.node.cluster_time()
     }
 
-    /// The name of the topic with this id, for a caller that may already use the id.
+    /// The name of the topic with this id. No permission is checked, so pass only an id that the
+    /// client is already allowed to use.
     #[must_use]
     pub fn topic_name(&self, id: &TopicId) -> Option<TopicName> {
         self.image().topic_by_id(id).map(|topic| topic.name.clone())
@@ -123,7 +124,7 @@ impl Broker {
         self.image().default_replication()
     }
 
-    /// What the policies that this node knows set for a new topic with this name.
+    /// The values that policies give to a new topic named `name`, according to this node's image.
     #[must_use]
     pub fn creation_policy(&self, name: &str) -> quipu_metadata::policy::Creation {
         self.image().policies.creation(name)
@@ -147,7 +148,7 @@ impl Broker {
         &self.inner.queues
     }
 
-    /// The index of streams, and the decisions about their writes.
+    /// The service that indexes event streams, and checks the conditions of appends to them.
     #[must_use]
     pub(crate) fn streams(&self) -> &Arc<Streams> {
         &self.inner.streams
@@ -165,7 +166,7 @@ impl Broker {
         &self.inner.search
     }
 
-    /// The steps of a restore.
+    /// The service that restores topics and settings from a backup.
     #[must_use]
     pub(crate) fn restorer(&self) -> &Restorer {
         &self.inner.restorer

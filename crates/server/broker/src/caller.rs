@@ -50,13 +50,14 @@ pub use groups::Member;
 pub use quotas::Usage;
 pub use records::Admitted;
 
-/// The name in a permission for an action on the whole cluster.
+/// The resource name of a permission on the whole cluster. Other permissions have the name of a
+/// topic or a group in its place.
 const CLUSTER: &str = "";
 
 /// How a caller was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
-    /// It was not.
+    /// The caller is anonymous.
     None,
     /// By `auth.admin-token`.
     AdminToken,
@@ -93,12 +94,12 @@ pub(crate) enum EndReason {
 pub(crate) struct Login {
     pub(crate) principal: Principal,
     pub(crate) credential: Credential,
-    /// In milliseconds since 1970.
+    /// When the credential expires, in milliseconds since 1970. `None` if it never does.
     pub(crate) expires_ms: Option<i64>,
     /// The claims of a JWT, or of the JWT that created a browser token.
     pub(crate) claims: Option<Arc<Claims>>,
     pub(crate) jwt: Option<Arc<Accepted>>,
-    /// Which certificate or JWT it is, for the audit log.
+    /// A text that identifies the certificate or the JWT in the audit log.
     pub(crate) identity: Option<Arc<str>>,
     /// The serial number of a certificate.
     pub(crate) serial: Option<Arc<str>>,
@@ -152,7 +153,9 @@ pub struct Caller {
     actor: Option<Arc<Actor>>,
     /// The trace id of the request.
     trace: Option<[u8; 16]>,
-    /// Only for the audit log. `actor` lacks it if the caller has claimed too many addresses.
+    /// The address on whose behalf the caller, for example a proxy, claims to act. It is
+    /// unverified, and used only for the audit log. `actor` has a copy, unless the caller has
+    /// claimed more addresses than the audit log tracks for one login.
     claimed_address: Option<IpAddr>,
 }
 
@@ -167,11 +170,11 @@ pub enum Guarded<E> {
     Failed(E),
 }
 
-/// A caller's rights as of one image.
+/// A caller's permissions according to one version of the metadata.
 struct Rights<'a> {
     caller: &'a Caller,
     known: Known,
-    /// `None` if access control is off.
+    /// The rules that apply to the caller, or `None` if access control is off.
     grants: Option<Grants>,
 }
 
@@ -217,7 +220,7 @@ impl Caller {
         self.login.credential
     }
 
-    /// The broker, for what needs no permission.
+    /// The broker. Its public methods are those that need no permission.
     #[must_use]
     pub fn broker(&self) -> &Broker {
         self.gate.broker()
@@ -426,8 +429,10 @@ impl Rights<'_> {
         self.caller.enforcement() == Enforcement::Require
     }
 
-    /// `govern` is enforced even with `accept`. Otherwise anyone could create a token that is valid
-    /// after the change to `require`. So is `backup`, which reveals users and the hashes of tokens.
+    /// Whether a caller that lacks `action` is rejected. With `auth.client = accept`, most denials
+    /// are only counted. `govern` is enforced nevertheless, or anyone could create a token that
+    /// stays valid after the change to `require`. `backup` is enforced too, because a backup
+    /// reveals users and the hashes of tokens.
     fn enforces(&self, action: Action) -> bool {
         self.is_enforced() || matches!(action, Action::Govern | Action::Backup)
     }
@@ -475,8 +480,9 @@ impl Rights<'_> {
         self.check_with(action, name, |grants| grants.judge(action, name))
     }
 
-    /// Like [`Self::check`], for a topic that the caller has reached by its id or through an alias.
-    /// Without `describe`, the error has neither the name nor the deciding rule, which would show it.
+    /// Like [`Self::check`], for a topic whose name the caller may not know, because it used the
+    /// topic's id or an alias. Unless the caller has `describe` on the topic, the error omits the
+    /// name, and also the deciding rule, which would reveal the name.
     fn check_unnamed(&self, action: Action, name: &str) -> Result<(), AccessError> {
         let Err(error) = self.check(action, name) else { return Ok(()) };
         if self.allows(Action::Describe, name) {
@@ -491,7 +497,9 @@ impl Rights<'_> {
         Err(AccessError::Denied { principal, permission, reason })
     }
 
-    /// An unknown id fails here, because the operation could find the topic in a later image.
+    /// Checks `action` on the topic with this id. While the rules are enforced, an id that this
+    /// image lacks is an error. The operation could otherwise find the topic in a newer image, and
+    /// access it unchecked.
     fn check_topic(&self, action: Action, id: TopicId) -> Result<(), RouteError> {
         match self.name_of(id) {
             Some(name) => Ok(self.check_unnamed(action, name)?),
@@ -500,8 +508,9 @@ impl Rights<'_> {
         }
     }
 
-    /// Returns one result per id. A request lists the partitions of a topic together, so the result
-    /// for the previous id is reused, and each topic is judged once.
+    /// Checks `action` on each topic. Returns one result per id. A request lists the partitions of
+    /// a topic together, so the result for the previous id is reused, and each topic is judged
+    /// once.
     fn check_topics(
         &self,
         action: Action,
@@ -521,7 +530,8 @@ impl Rights<'_> {
         results
     }
 
-    /// Records a verdict that denies a permission, and returns it as an error if it is enforced.
+    /// Checks a permission with the verdict that `judge` returns. A denial is always added to the
+    /// node's list of denials. It is audited and returned as an error only if `action` is enforced.
     fn check_with(
         &self,
         action: Action,
@@ -534,7 +544,8 @@ impl Rights<'_> {
             return Ok(());
         }
 
-        // The name may be as long as the request, and one error is built per partition.
+        // Truncate the name to bound the memory of the errors: a client can send a name that is as
+        // long as its request, and one error is built per partition.
         let permission = Permission { action, name: format!("{name:.300}") };
         if !self.enforces(action) {
             self.caller.add_to_denials(&permission);
@@ -559,8 +570,9 @@ fn allowed_items<T, E>(items: impl IntoIterator<Item = T>, checks: &[Result<(), 
     items.into_iter().zip(checks).filter(|(_, check)| check.is_ok()).map(|(item, _)| item).collect()
 }
 
-/// One result per check: the next of `results` if the check passed, or else `refused` of the
-/// check's index and error.
+/// Restores the order of a request after its [`allowed_items`] were processed. `results` has one
+/// entry for each check that passed. For each check that failed, `refused` builds the entry from
+/// the check's index and error.
 fn merge_results<T, E>(
     checks: Vec<Result<(), E>>,
     results: Vec<T>,

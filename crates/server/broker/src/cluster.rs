@@ -332,8 +332,9 @@ impl Broker {
         Some((handle.progress(), handle.size_bytes()))
     }
 
-    /// Describes all nodes. For clients, `is_alive` holds for every node that runs. For an
-    /// operator, it holds only for the nodes that this node reaches, which reveals broken links.
+    /// Describes all nodes, and decides their liveness with `is_alive`. Metadata for clients counts
+    /// every node that runs. A description for operators counts only the nodes that this node
+    /// reaches, which reveals broken links.
     fn node_views(&self, image: &Image, is_alive: fn(&Consensus, NodeId) -> bool) -> Vec<NodeView> {
         image
             .nodes

@@ -24,10 +24,11 @@ pub use quipu_node::FetchError;
 pub use round::Isolation;
 use round::{Readable, Reader, Source};
 
-/// Default size limit of a fetch response.
+/// Default size limit of a fetch response, in bytes.
 pub const BYTES_MAX_DEFAULT: usize = 1 << 20;
 
-/// How long a fetch may take to confirm that a topic was deleted.
+/// How long a fetch waits for a quorum to confirm that a topic does not exist, or that an offset is
+/// above the end of its partition.
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 
 /// How many partitions may be skipped because their next batch does not fit into the rest of the
@@ -54,8 +55,9 @@ pub struct FetchCommand {
     /// Whether the response also lists the partitions that have nothing to report, so that it has
     /// one entry per position, in order. Kafka clients require this.
     pub lists_all: bool,
-    /// Whether to keep waiting if compaction has removed all records from the offsets that were
-    /// read. KafkaJS does not advance past them, and would repeat its request without a pause.
+    /// Whether to keep waiting while the batches that were read may have no record at or after the
+    /// requested offset, as happens after compaction. KafkaJS does not advance past those batches,
+    /// and would repeat its request without a pause.
     pub waits_for_records: bool,
     pub isolation: Isolation,
 }
@@ -100,7 +102,7 @@ pub struct FetchedPartition {
 pub struct FetchedBatches {
     /// The partition's bounds at the last read.
     pub progress: Progress,
-    /// The offset below which every transaction had ended then.
+    /// The offset below which every transaction had ended at the last read.
     pub last_stable: Offset,
     /// The batches in order. The first one contains the requested offset.
     pub batches: Vec<Bytes>,
@@ -172,10 +174,10 @@ impl Broker {
         fetched
     }
 
-    /// Confirms with a quorum each error that reports an offset above the high watermark. A client
-    /// discards its position on such an error, so a deposed leader with a stale high watermark must
-    /// not return the error. The log start needs no confirmation: it only grows, so a stale value
-    /// is harmless.
+    /// Confirms with a quorum each `OffsetOutOfRange` for an offset above the high watermark. A
+    /// client discards its position after that error, so a deposed leader with a stale high
+    /// watermark must not return it. The log start needs no confirmation: it only grows, so a stale
+    /// value is harmless.
     async fn confirm_ends(&self, fetched: &mut [FetchedPartition]) {
         let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
         for partition in fetched {
@@ -240,7 +242,8 @@ impl Broker {
         watches
     }
 
-    /// Ends the wait for the partitions that can get no records here, but may on another node.
+    /// Fails with `NotLeader` each partition that has no batches yet and whose shard has no
+    /// majority here. This node cannot commit further records, but a new leader may.
     fn end_without_majority(&self, fetch: &mut Fetch<Source>) {
         for position in &mut fetch.positions {
             if let Ok(reader) = &position.state
@@ -396,9 +399,9 @@ impl<R: Readable> Fetch<R> {
         self.bytes_max.saturating_sub(self.bytes())
     }
 
-    /// The most that the next read can add, apart from an oversized first batch. Only partitions
-    /// with unread data count: Kafka's Java client allows 50 MiB per response, and a few fetches
-    /// would exhaust the memory if they reserved that much.
+    /// Maximum bytes that the next read can add, apart from an oversized first batch. Only
+    /// partitions with unread data count: Kafka's Java client allows 50 MiB per response, and a few
+    /// fetches would exhaust the memory if they reserved that much.
     fn bytes_wanted(&self) -> usize {
         let readable = self.readers().filter(|reader| reader.has_work());
         readable.map(Reader::bytes_left).fold(0, usize::saturating_add).min(self.bytes_left())

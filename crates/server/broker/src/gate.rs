@@ -20,15 +20,17 @@ use crate::{Broker, metrics};
 
 /// The default of `cluster.name`.
 pub const CLUSTER_NAME_DEFAULT: &str = "quipu";
-/// The principal of the token in the node's settings.
+/// The principal that `auth.admin-token` authenticates.
 const ADMIN: &str = "admin";
-/// How long a request waits for current metadata before it is rejected.
+/// How long a request with an unknown credential or a missing permission waits for current metadata
+/// before it is rejected. Either may just have been added through another node.
 pub(crate) const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 
 /// The `auth.*` settings of a node. The default admits every client with all rights.
 #[derive(Clone, Debug)]
 pub struct AuthConfig {
-    /// With `Accept`, wrong credentials are rejected, but only `govern` and `backup` are denied.
+    /// The setting `auth.client`. With `Accept`, wrong credentials are rejected, but only `govern`
+    /// and `backup` are denied.
     pub enforcement: Enforcement,
     /// The principals that may do everything, whatever the rules say.
     pub admins: BTreeSet<Principal>,
@@ -56,8 +58,9 @@ impl Default for AuthConfig {
 }
 
 impl AuthConfig {
-    /// Whether these settings give rights or certificates to names with this prefix. No issuer may
-    /// have such a name, because its provider could then choose to be any of those users.
+    /// Whether `auth.admins` or `auth.certificate-names` uses names of the form `prefix/…`. The
+    /// users of a JWT issuer are named `issuer/…`, so no issuer may be named `prefix`: its provider
+    /// could then impersonate those users.
     pub(crate) fn reserves(&self, prefix: &str) -> bool {
         let has_prefix = |admin: &Principal| {
             admin.as_str().split_once('/').is_some_and(|(start, _)| start == prefix)
@@ -71,7 +74,8 @@ impl AuthConfig {
 pub struct Presented<'a> {
     /// The token, or the reason why the protocol could not extract one from what the client sent.
     pub token: Option<Result<&'a str, &'static str>>,
-    /// The user whose token it must be, if the protocol names one.
+    /// The user name that the client sent with its token, as SASL allows. The token must belong to
+    /// that user.
     pub user: Option<&'a str>,
     /// The client certificate, which the handshake has verified.
     pub certificate: Option<&'a Certificate>,
@@ -79,7 +83,8 @@ pub struct Presented<'a> {
     pub is_encrypted: bool,
     /// The client's address.
     pub address: Option<IpAddr>,
-    /// The address for which the client claims to act. It is only recorded.
+    /// The address on whose behalf the client, for example a proxy, claims to act. It is written to
+    /// the audit log, and affects no decision.
     pub claimed_address: Option<IpAddr>,
     /// Whether the request only creates a browser token, so that an ID token is enough.
     pub is_login_call: bool,
@@ -104,7 +109,7 @@ pub(crate) struct GateState {
 /// A failed login.
 struct Failure {
     reason: Reason,
-    /// For the node's log and the audit log. The client does not get it.
+    /// The detailed reason, for the node's log and the audit log. The client does not get it.
     why: String,
     client_error: AccessError,
 }
@@ -151,8 +156,8 @@ impl Reason {
     }
 }
 
-/// Rejects a login of another user than the client has named. The client's text is not logged,
-/// because a client may have put its token into that field.
+/// Rejects a login if the client has named a `user` that does not own the credential. That name is
+/// not logged, because a client may have put its token into the field by mistake.
 fn check_user(login: Login, user: Option<&str>) -> Result<Login, Failure> {
     let Login { principal, credential, .. } = &login;
     if user.is_some_and(|user| user != principal.as_str()) {
@@ -163,7 +168,8 @@ fn check_user(login: Login, user: Option<&str>) -> Result<Login, Failure> {
 }
 
 impl Gate {
-    /// Creates the gate of a node. `findings` is called for each description of the cluster.
+    /// Creates the gate of a node. `findings` returns the node's warnings for `quipu doctor`, and
+    /// is called for each description of the cluster.
     pub fn new(
         broker: Broker,
         config: AuthConfig,
@@ -365,7 +371,8 @@ impl Gate {
         let principal = caller.principal();
         let credential = caller.credential();
         let client_error = match end_reason {
-            // A certificate is presented once per connection, so the client may have a newer one.
+            // A certificate is presented once per connection. The client may have a newer one by
+            // now, so it gets `Ended`, after which it can reconnect.
             EndReason::Expired if credential == Credential::Certificate => AccessError::Ended,
             EndReason::Expired => AccessError::Expired,
             // The JWT's issuer was changed during the check, so the next check may pass.

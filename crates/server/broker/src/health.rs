@@ -21,7 +21,8 @@ use crate::{Broker, metrics};
 /// The inputs to the cluster health check, as this node sees them at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct HealthSnapshot {
-    /// Why the other fields may not describe the cluster.
+    /// Set if this node is removed or cut off. The other fields then show only its own view, in
+    /// which healthy nodes appear to be down.
     pub(crate) isolation: Option<Isolation>,
     /// Nodes that do not respond to this node, with their addresses.
     pub(crate) down: BTreeMap<NodeId, String>,
@@ -318,7 +319,8 @@ impl Broker {
         Some(*other)
     }
 
-    /// Finds a live node with this node's client address. A dead one may be its predecessor.
+    /// Reports a live node that advertises this node's client address. A dead node with that
+    /// address is no problem, because this node may be its replacement.
     fn shared_address(&self, image: &Image) -> Option<Problem> {
         let address = &image.nodes.get(&self.node.id)?.address_client;
         let other = self.peer_at(address)?;

@@ -24,7 +24,7 @@ impl Broker {
     }
 }
 
-/// Reports each start of an isolation, until cancelled.
+/// Wakes the callers of `next_isolation` whenever this node becomes isolated. Runs until cancelled.
 pub(crate) async fn run(broker: Broker) {
     let mut was_isolated = true;
     loop {

@@ -9,7 +9,8 @@ use crate::Broker;
 
 /// Maximum length of a filter, in bytes.
 const FILTER_BYTES_MAX: usize = 1_024;
-/// The time is limited so that a forgotten debug level does not fill the disk.
+/// The allowed lifetimes of a temporary log filter. The maximum keeps a forgotten debug level from
+/// filling the disk.
 const DURATIONS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(86_400);
 
 /// The reason why the log filter was not changed.

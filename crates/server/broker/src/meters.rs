@@ -14,7 +14,7 @@ pub(crate) struct Meters {
 pub(crate) struct TopicMeter {
     /// The partitions that this node leads.
     pub(crate) led_indexes: Vec<PartitionIndex>,
-    /// Observes the sum of the high watermarks of those partitions.
+    /// The write rate, measured from the sum of the high watermarks of `led_indexes`.
     pub(crate) written_records: RateMeter,
 }
 

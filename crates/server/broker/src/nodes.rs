@@ -16,8 +16,9 @@ use crate::health::{Isolation, LostMajority, TargetDown};
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
 /// ends.
 const DRAIN_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// How long a drain waits for nodes that are about to catch up, and the pause between its checks.
+/// How long a drain repeats its check while the other nodes are about to catch up.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(4);
+/// The pause between two checks of a drain.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 /// The highest number of concurrent moves that may be requested.
 const AT_ONCE_MAX: u32 = 100;
@@ -27,14 +28,15 @@ const AT_ONCE_MAX: u32 = 100;
 pub enum NodeChange {
     /// Moves leaderships off the node, if the shards can do without it.
     Drain {
-        /// When the drain ends at the latest: after 1 s to 7 days.
+        /// The maximum duration of the drain: 1 s to 7 days.
         span: Duration,
-        /// Whether a restart ends it. A longer drain without this flag then stays in effect.
+        /// Whether the node's next restart ends the drain. It does not if the node already has a
+        /// longer drain that survives restarts.
         until_restart: bool,
         /// Whether to drain the node even if shards need it.
         force: bool,
     },
-    /// Makes only the check of a drain, and changes nothing.
+    /// Checks, as `Drain` does, that the shards can do without the node. It changes nothing.
     CheckStop,
     /// Makes the node active again. A node that is being decommissioned stays in the cluster.
     Activate,
@@ -236,7 +238,8 @@ impl Broker {
         }
     }
 
-    /// Compares the cluster with a target, and starts the changes that are due.
+    /// Compares the cluster's nodes with the addresses in `target`, and starts the changes that
+    /// bring the cluster closer to that list.
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
@@ -399,7 +402,8 @@ fn was_forced(record: &NodeRecord) -> bool {
     record.may_stop() && matches!(record.state, NodeState::Drained { is_forced: true, .. })
 }
 
-/// The command for a drain that was checked against `image`.
+/// The command for a drain that was checked against `image`. It lists the other nodes on which the
+/// check relied, so that the metadata group can reject the drain if the check is outdated.
 fn drain_command(image: &Image, node: NodeId, state: NodeState) -> Command {
     let staying =
         image.nodes.iter().filter(|(other, record)| **other != node && !record.may_stop());
@@ -407,8 +411,9 @@ fn drain_command(image: &Image, node: NodeId, state: NodeState) -> Command {
     Command::DrainNode { node, state, counted }
 }
 
-/// The usual advice for too few nodes, to lower the replication, is harmful while a replacement is
-/// about to join.
+/// Converts the error of a node's replacement. The message of `TooFewNodes` advises lowering the
+/// replication factor, which is harmful while a new node is about to join, so that error becomes
+/// `NoReplacement`.
 fn replacement_error(error: MetadataError) -> ClusterChangeError {
     if let MetadataError::Refused(Refusal::TooFewNodes { node, .. }) = error {
         return ClusterChangeError::NoReplacement { node };

@@ -36,8 +36,8 @@ use inspect::Inspected;
 /// The timeout for a request that does not specify one.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
-/// How long the other batches of a request wait for a batch whose partition is unknown to this
-/// node.
+/// How long the controller may take to confirm a partition that is unknown to this node, if the
+/// request also has valid batches. It is short, because their response waits for the result.
 const UNKNOWN_WAIT: Duration = Duration::from_millis(250);
 
 /// How long a batch waits for current metadata before its topic counts as not approved.
@@ -81,7 +81,8 @@ pub(crate) struct Admitted {
     permits: BTreeMap<ShardId, Permit>,
     /// Whether a node wrote the batches, which may then be for an internal topic.
     is_written_by_node: bool,
-    /// The condition, if the command is one append to a stream.
+    /// For an append to a stream, the condition that apply checks: that no conflicting write was
+    /// applied since the leader checked the stream.
     check: Option<SlotCheck>,
 }
 
@@ -156,7 +157,8 @@ impl Broker {
                 continue;
             };
             if topic.awaits_approval() {
-                // It may have been approved a moment ago through another node.
+                // The topic may have been approved a moment ago through another node, so refresh
+                // the image, once per request.
                 if newer_known.is_none() {
                     let confirm_by = deadline.earlier(Deadline::after(self.clock(), CONFIRM_WAIT));
                     newer_known = Some(Box::pin(self.clone().newer_image(confirm_by)).await);
@@ -348,9 +350,9 @@ impl Broker {
     }
 
     /// The number of replicas that must have a batch. While a topic's replication factor is being
-    /// raised, its partitions are still on shards with fewer replicas. On such a shard, the topic's
-    /// `min_insync` is lowered by the number of missing replicas, so that as many replicas may be
-    /// down as before.
+    /// raised, some of its partitions are still on shards with fewer replicas. For those, the
+    /// topic's `min_insync` is lowered by the number of missing replicas, so that as many replicas
+    /// may be down as before.
     pub(crate) fn min_insync(&self, topic: &TopicRecord, shard: ShardId) -> u8 {
         let image = self.image();
         let shard_replicas =

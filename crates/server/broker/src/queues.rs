@@ -36,7 +36,7 @@ pub struct NamedQueue {
 /// A random id for a queue that is created or reset.
 #[must_use]
 pub fn new_id() -> QueueId {
-    // The variant bits of a UUID make this half nonzero.
+    // The low half of a UUID contains its variant bits, so the id is never zero.
     let (_, low_half) = Uuid::new_v4().as_u64_pair();
     QueueId::new(low_half)
 }

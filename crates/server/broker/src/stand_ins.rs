@@ -25,7 +25,7 @@ const REFRESH_TIME: Duration = Duration::from_secs(2);
 /// The nodes for which this node stands in.
 #[derive(Debug, Default)]
 pub(crate) struct StandIns {
-    /// The nodes that may return.
+    /// The nodes that are down and are watched for their return. Removed nodes are not among them.
     absent: watch::Sender<BTreeSet<NodeId>>,
     ended: watch::Sender<()>,
 }
@@ -43,7 +43,8 @@ impl Broker {
         absent
     }
 
-    /// Changes whenever the connections of clients that get stand-ins must be closed.
+    /// A watch that changes after an absent node has returned. The Kafka port then closes the
+    /// connections of the clients that may have this node's address under that node's id.
     #[must_use]
     pub fn stand_ins_ended(&self) -> watch::Receiver<()> {
         self.inner.stand_ins.ended.subscribe()

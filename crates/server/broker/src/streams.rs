@@ -13,7 +13,7 @@ pub struct ReadStream {
     pub stream: String,
     /// The first revision, or `None` for only the last event.
     pub from: Option<u64>,
-    /// The maximum number of events. 0 means the limit.
+    /// Maximum number of events in the page. 0 requests as many as the server allows.
     pub max: u32,
 }
 

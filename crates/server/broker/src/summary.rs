@@ -1,4 +1,4 @@
-//! The figures of the partitions and groups that this node leads, from memory.
+//! Statistics of the partitions and groups that this node leads, computed without disk access.
 //!
 //! Write rates are derived from high watermarks, so they add no work to an append.
 
@@ -17,11 +17,12 @@ use crate::Broker;
 use crate::meters::{TopicMeter, TrafficMeters};
 use crate::topics::YieldBudget;
 
-/// How often the counters are read without a request, so that every step has a reading.
+/// Interval between background readings of the counters. They give every time step of a rate's
+/// history a value, even if no client requests a summary.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a summary covers. Named topics and groups have series, as do the groups that read a named
-/// topic.
+/// The topics and groups that a summary covers. Those that are named also get the history of their
+/// values, as do the groups that read a named topic.
 #[derive(Debug)]
 pub struct Selection {
     pub is_all: bool,
@@ -29,13 +30,14 @@ pub struct Selection {
     pub groups: BTreeSet<String>,
 }
 
-/// One node's part of the cluster's figures. `SummaryResponse` in `proto/admin.proto` describes the
-/// fields of this type and of its parts.
+/// One node's part of the cluster's statistics. `SummaryResponse` in `proto/admin.proto` describes
+/// the fields of this type and of its parts.
 #[derive(Debug)]
 pub struct Summary {
     pub topics: Vec<TopicLoad>,
     pub groups: Vec<GroupLoad>,
-    /// Bytes in and out.
+    /// The rates of produced bytes and of fetched bytes, in that order. `None` if the caller lacks
+    /// `inspect`.
     pub traffic: Option<(Rate, Rate)>,
     pub slices: usize,
     pub reported_slices: Vec<u32>,
@@ -173,7 +175,7 @@ struct Sampler<'a> {
 impl<'a> Sampler<'a> {
     fn new(broker: &'a Broker) -> Self {
         let node = &broker.node;
-        // A leader without a majority may have been replaced.
+        // Omit the shards without a majority. They may have a new leader, which reports them too.
         let led_shards = node
             .shards
             .all()
@@ -213,7 +215,8 @@ impl<'a> Sampler<'a> {
         let led_partitions = led_indexes.len();
 
         let meters = &mut self.broker.inner.meters.lock().topics;
-        // Sums over different partitions cannot be compared.
+        // The rate is the growth of a sum over the partitions that this node leads. If that set has
+        // changed, the sum jumps, so the meter starts over.
         if meters.get(&topic.id).is_some_and(|meter| meter.led_indexes != led_indexes) {
             meters.remove(&topic.id);
         }

@@ -22,8 +22,9 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of in-flight fetches per stream.
 pub(crate) const STREAM_FETCHES_MAX: usize = 64;
-/// Maximum number of responses passed to the connection but not yet written. They are encoded one
-/// at a time.
+/// Capacity of the channel from the task of a produce or fetch stream to its connection, in
+/// responses. Further completed responses wait in the task, and count toward the stream's limit of
+/// in-flight requests.
 pub(crate) const STREAM_RESPONSES_MAX: usize = 2;
 /// Maximum size of an administrative request.
 pub(crate) const ADMIN_MESSAGE_BYTES_MAX: usize = 4 << 20;

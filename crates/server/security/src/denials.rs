@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 use quipu_access::{Permission, Principal};
 
-/// Maximum number of entries.
+/// Maximum number of distinct denials that a node remembers.
 const ENTRIES_MAX: usize = 1_000;
-/// A name is cut to this many characters, because a client chooses it.
+/// Maximum characters of the resource name in a stored denial. A client chooses the name, so a
+/// longer one is truncated.
 const NAME_CHARS_MAX: usize = 300;
 
 /// What was denied, or would be if logins were required.

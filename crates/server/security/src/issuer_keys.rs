@@ -16,12 +16,15 @@ use crate::metrics;
 mod tests;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// The pause after a failed fetch, and between two fetches that unknown key ids cause.
+/// The pause after a failed fetch of an issuer's keys. It is also the minimum interval between
+/// fetches that are triggered by JWTs with unknown key ids, which any client can send.
 const PAUSE: Duration = Duration::from_secs(30);
 /// How long keys are used while their issuer is unreachable.
 const KEYS_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Timeout of one fetch of an issuer's keys.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
-/// How long a login waits for a fetch. A connection that has not logged in is closed after 10 s.
+/// How long a login waits for the issuer's keys to be fetched. It is below the 10 s after which the
+/// port closes a connection that has not logged in.
 const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
 /// The keys of all issuers.
@@ -54,7 +57,7 @@ struct State {
     /// Whether a fetch is due or in progress.
     is_fetching: bool,
     next_fetch: Deadline,
-    /// Until then, an unknown key id causes no fetch.
+    /// The time before which a JWT with an unknown key id triggers no further fetch.
     pause_end: Deadline,
     /// Why the last fetch failed.
     error: Option<String>,
@@ -102,7 +105,8 @@ impl IssuerKeys {
                     std::future::pending::<()>().await;
                 }
             };
-            // An interrupted fetch is still due, and starts again.
+            // A change of the issuers drops the fetches in progress. That is safe: they are still
+            // due, so the next iteration starts them again.
             let has_fetchers = !fetchers.is_empty();
             tokio::select! {
                 biased;

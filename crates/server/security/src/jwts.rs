@@ -13,15 +13,16 @@ use tokio::sync::Semaphore;
 use crate::issuer_keys::{IssuerKeys, Keys};
 use crate::metrics;
 
-/// The size of the JWTs in each of the cache's two generations.
+/// Maximum total bytes of the JWTs in each of the two generations of the [`Cache`].
 const GENERATION_BYTES: usize = 4 << 20;
-/// The number of queues among which the addresses of clients are distributed.
+/// The number of queues in which JWTs wait for their signature check. A hash of the client's
+/// address selects the queue.
 const QUEUES: u64 = 256;
 
 /// A JWT with a valid signature, and what it was verified with.
 #[derive(Debug)]
 pub struct Accepted {
-    /// What it states.
+    /// The verified claims.
     pub jwt: VerifiedJwt,
     issuer_name: Arc<str>,
     /// Its issuer, as it was at the time of the check.
@@ -42,9 +43,11 @@ pub enum JwtFailure {
     NoKeys(String),
 }
 
-/// Signatures are checked one at a time on the blocking pool, so forged JWTs use at most one thread.
-/// Each address has at most one JWT that waits for that thread, so a flood from one address delays
-/// the login of another by one check.
+/// Verifies JWTs, and caches the valid ones.
+///
+/// Signatures are checked one at a time on the blocking pool, so forged JWTs use at most one
+/// thread. Each address has at most one JWT that waits for that thread, so a flood from one address
+/// delays the login of another by one check.
 #[derive(Debug)]
 pub struct Jwts {
     /// The keys of the issuers.
@@ -55,7 +58,8 @@ pub struct Jwts {
     thread: Arc<Semaphore>,
 }
 
-/// When the newer generation is full, the older one is dropped. Only valid JWTs enter the cache.
+/// The verified JWTs by their digest, in two generations that bound the memory. When `newer` is
+/// full, it replaces `older`. Only valid JWTs enter the cache.
 #[derive(Debug, Default)]
 struct Cache {
     newer: HashMap<Digest, Arc<Accepted>>,

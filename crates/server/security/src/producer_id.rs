@@ -10,7 +10,8 @@ use sha2::{Digest, Sha256};
 
 /// Set in every id that has an owner. All lower bits of other ids are random.
 const OWNED_BIT: i64 = 1 << 62;
-/// The bits of an owned id that depend on its owner and on its other bits.
+/// The bits of an owned id that hold its *tag*, which is computed from the owner's name and the
+/// id's other bits.
 const TAG_MASK: i64 = (1 << 20) - 1;
 
 /// Issues an id. If it has no owner, any caller may use it.

@@ -22,22 +22,24 @@ mod tests;
 /// The longest pause that a client is asked to make. A client then notices soon that its quota was
 /// raised, and a heartbeat on the same connection is not late.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The pause after a connection was rejected.
+/// The pause that a client is asked to make after its connection was rejected for a quota.
 const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
 /// How often the first request of a queue checks whether its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The number of accounts that get their own label in metrics.
+/// Maximum number of accounts that get their own label in metrics. All further ones share a label.
 const LABELS_MAX: usize = 100;
-/// The number of accounts for which one connection counts. A proxy may send the calls of any number
-/// of principals over one connection.
+/// Maximum number of accounts toward whose quotas one connection counts; the oldest are dropped. A
+/// proxy may send the calls of any number of principals over one connection.
 const CONNECTION_ACCOUNTS_MAX: usize = 32;
-/// Unused accounts are not removed from a table that is smaller than this.
+/// The minimum number of accounts in the table before unused ones are removed.
 const SWEEP_MIN: usize = 64;
 /// A principal may change its own tokens once in this many seconds, on average.
 const TOKEN_CHANGE_SECONDS: u64 = 60 / TOKEN_CHANGES_PER_MINUTE;
-/// The bucket of token changes counts seconds, so it gains one unit per second.
+/// The refill rate of `Account::token_changes`, in units per second. A unit stands for one second,
+/// and each change costs [`TOKEN_CHANGE_SECONDS`] units.
 const TOKEN_BUCKET_RATE: u64 = 1;
-/// The debt up to which such changes pass. It allows the changes of a minute in one burst.
+/// The debt of `Account::token_changes` up to which a principal may still change its tokens. It
+/// allows the changes of a whole minute in one burst.
 const TOKEN_DEBT_MAX: Duration = Duration::from_secs(60 - TOKEN_CHANGE_SECONDS);
 
 /// A request or a connection was rejected because of a quota. It had no effect.
@@ -65,7 +67,8 @@ pub struct Throttled {
 #[derive(Debug)]
 struct Account {
     target: QuotaTarget,
-    /// Held by the first waiting request. The lock is fair, so no stream is starved.
+    /// One lock per limit, which serves as the queue of waiting requests: the first of them holds
+    /// it. The lock is fair, so no stream is starved.
     queues: [tokio::sync::Mutex<()>; 4],
     buckets: Mutex<[Bucket; 4]>,
     /// Counts the changes of the user's own tokens.
@@ -114,7 +117,7 @@ impl Drop for CountedConnection {
     }
 }
 
-/// One limit of one caller.
+/// Checks and charges one limit of one caller, in the accounts of its user and its tenant.
 pub struct Meter<'a, F> {
     /// The node's accounts.
     pub accounts: &'a Accounts,
@@ -182,7 +185,7 @@ impl Accounts {
 }
 
 impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
-    /// The lowest value that applies.
+    /// The lower of the user's and the tenant's value of the limit, or `None` if neither has one.
     pub fn value(&self) -> Option<u64> {
         self.targets.iter().filter_map(&self.value_of).min()
     }
@@ -257,7 +260,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
         accounts
     }
 
-    /// How long it takes an account to pay its debt.
+    /// The time until the account's bucket has refilled enough to cover its past charges.
     fn debt(&self, account: &Account) -> Duration {
         let Some(rate) = (self.value_of)(&account.target) else { return Duration::ZERO };
         account.buckets.lock()[self.limit as usize].pause(rate, self.clock.monotonic())

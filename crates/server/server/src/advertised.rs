@@ -11,7 +11,8 @@ use crate::config::Config;
 
 /// The timeout of an attempt, and the pause after it.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The failed attempts that are not reported, because the other node may still be starting.
+/// The number of failed connections to a target of `http.node-addresses` that are not reported,
+/// because the other node may still be starting.
 const FAILURES_EXPECTED: u32 = 2;
 
 /// Starts the checks. It omits the addresses that the settings declare to be in another network.
@@ -22,7 +23,8 @@ pub(crate) fn check(config: &Config, broker: &Broker, tasks: &TaskGroup) {
         check_listener(broker, Advertised::CLIENT, listeners.client, advertised, tasks);
     }
 
-    // The address of `kafka-external` is always in another network.
+    // `kafka-external` is not checked. Its address is for another network, and need not be
+    // reachable from this node.
     if let Some(kafka) = listeners.kafka.iter().find(|listener| listener.name == "kafka")
         && let Some(advertised) = &kafka.advertise
     {

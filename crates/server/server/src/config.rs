@@ -82,7 +82,8 @@ pub struct ClusterConfig {
     pub shards_per_node: u32,
     /// How long the cluster must be stable before automatic rebalancing starts. Zero disables it.
     pub rebalance_after: Duration,
-    /// How long clients may be unable to reach a node after its start.
+    /// How long clients may cache a node's old address in DNS, and so be unable to reach the node
+    /// after its start.
     pub dns_cache_time: Duration,
     /// How long a fresh node waits before it forms a cluster.
     pub form_after: Duration,

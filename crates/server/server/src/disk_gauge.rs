@@ -27,7 +27,8 @@ const JOURNAL_TOTAL: &str = "quipu_journal_disk_total_bytes";
 /// The directory to measure, and the consensus layer that receives the result.
 pub(crate) struct DiskGauge {
     pub(crate) dir: PathBuf,
-    /// It may be on another disk, whose space is only reported, because checkpoints limit its use.
+    /// The journal's directory, which may be on another disk. The free space there is only reported
+    /// and never blocks writes, because checkpoints limit the journal's size.
     pub(crate) journal_dir: PathBuf,
     /// The configured `storage.min-free`.
     pub(crate) min_free: u64,

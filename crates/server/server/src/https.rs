@@ -36,7 +36,8 @@ pub async fn request(
     }
 }
 
-/// Formats an error that may quote a server's response.
+/// Formats an error as one line of limited length, because it may quote the untrusted response of a
+/// server.
 pub(crate) fn one_line(error: &anyhow::Error) -> String {
     let line = format!("{error:#}").replace(char::is_control, " ");
     line.chars().take(ERROR_CHARS_MAX).collect()

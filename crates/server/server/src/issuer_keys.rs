@@ -96,8 +96,9 @@ fn check_status(status: StatusCode) -> anyhow::Result<()> {
     bail!("the server responded with {status}: {advice}")
 }
 
-/// A principal with `govern` chooses the path and the server. Only a JWT is sent, so that this
-/// cannot reveal a node's key or its admin token. Blocks.
+/// Reads an issuer's token file into an `Authorization` header. Any principal with `govern` chooses
+/// both the path and the server that gets the header. The file must therefore hold a JWT, so that
+/// it cannot be a node's private key or its admin token. Blocks.
 fn read_token(path: &str) -> anyhow::Result<HeaderValue> {
     // Opening a pipe would block.
     ensure!(std::fs::metadata(path)?.is_file(), "it is not a regular file");

@@ -57,7 +57,7 @@ pub struct Ready {
     pub kafka: Vec<Address>,
     /// The schema registry's HTTP port, if it is configured. The receiver must serve it.
     pub schema_registry: Option<HttpPort>,
-    /// The same for the port of the HTTP API and the console.
+    /// The port of the HTTP API and the console, if it is configured. The receiver must serve it.
     pub http: Option<HttpPort>,
     /// The group for tasks that accept clients. It is the node's first to be cancelled at shutdown.
     pub listeners: TaskGroup,
@@ -137,7 +137,8 @@ async fn run_node(
         reason = reason.wait() => {
             let is_removed = matches!(reason, StopReason::Removed(_));
             ensure!(config.cluster.rejoins && is_removed, "{reason}");
-            // A process that exited would be restarted, and would undo the removal by joining.
+            // Stay idle instead of exiting. A supervisor would restart the process, which would
+            // join as a new node and so undo the removal.
             progress.enter_idle(
                 "this node was removed from the cluster and is idle: stop it, or restart it to \
                  join as a new node",

@@ -55,7 +55,7 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
         Ok(filter)
     });
 
-    // Only this task applies filters, so the end of one cannot remove a later one.
+    // Only this task applies filters, so the expiry of one filter cannot remove a later filter.
     tasks.spawn("log-filter", OnExit::Log, async move {
         while requests.changed().await.is_ok() {
             let mut current = requests.borrow_and_update().clone();
@@ -76,7 +76,8 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
     });
 }
 
-/// Prepares for a normal stop, during which openraft logs an error for each request in progress.
+/// Turns off openraft's log before a normal stop, during which openraft would log an error for each
+/// request in progress.
 pub(crate) fn silence_openraft(configured: &str) {
     apply(&configured.replace("openraft=error", "openraft=off"));
 }

@@ -216,7 +216,8 @@ impl WatchedPort {
             }
             Err(error) => {
                 counter!(RELOADS, "listener" => listener, "result" => "failed").increment(1);
-                // The reason may contain the current time, so compare only the file.
+                // Log a repeated failure only once. The reason may contain the current time, so
+                // compare only the path of the file.
                 if reload_error.as_ref().is_none_or(|previous| previous.path != error.path) {
                     tracing::warn!(listener, %error, "cannot reload the TLS files; the previous ones stay in use");
                 }
@@ -251,7 +252,8 @@ impl WatchedPort {
         }
 
         let certificate = self.tls.certificate();
-        // A short-lived certificate is renewed automatically, after two thirds of its lifetime.
+        // A short-lived certificate is usually renewed automatically, after two thirds of its
+        // lifetime. Warn only in the last quarter, when that renewal is overdue.
         let lifetime = certificate.not_after.duration_since(certificate.not_before);
         let warning_period = EXPIRY_WARNING.min(lifetime / 4);
         let remaining = certificate.not_after.duration_since(now);

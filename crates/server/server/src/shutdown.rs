@@ -26,9 +26,10 @@ pub(crate) async fn stop(node: Node, config: &Config, tasks: &TaskGroup) -> anyh
 
 /// As [`stop`], but the service manager is not notified, so the process may keep running.
 pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> anyhow::Result<()> {
-    // A Kafka client looks up the leaders when its connection closes. If this node is still among
-    // them, librdkafka looks again only a second or two later. After a timeout, the second attempt
-    // below transfers the remaining leaderships.
+    // Transfer the leaderships before closing the connections. A Kafka client looks up the leaders
+    // when its connection closes, and if this node is still among them, librdkafka looks again only
+    // a second or two later. After a timeout, the second attempt below transfers the remaining
+    // leaderships.
     let _ = tokio::time::timeout(TRANSFER_WAIT, transfer_leaderships(&node)).await;
     node.listeners.cancel();
     tracing::info!("clients are no longer accepted");

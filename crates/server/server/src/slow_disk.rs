@@ -5,7 +5,8 @@ use quipu_broker::NodeWarning;
 use quipu_journal::JournalStats;
 use quipu_types::health::WarningKind;
 
-/// How many flushes in a row must be slow. A healthy disk has single slow flushes.
+/// The number of consecutive slow flushes at which the disk is reported. Even a healthy disk has an
+/// occasional slow flush.
 const SLOW_FLUSHES_MIN: u64 = 8;
 
 /// The warning for `quipu doctor`, given the number of the latest flushes that were all slow.

@@ -275,7 +275,8 @@ fn listen_or_move(address: SocketAddr, may_change_port: bool) -> std::io::Result
     }
 }
 
-/// With the usual backlog of 128, the kernel drops connections when many clients reconnect at once.
+/// Listens on `address` with a large backlog. With the usual backlog of 128, the kernel drops
+/// connections when many clients reconnect at once.
 fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     const BACKLOG: u32 = 4_096;
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -333,7 +334,8 @@ async fn open(
         node.rebuild(progress).await?;
     };
 
-    // Adopt the cluster only now, because a member without a journal refuses to start.
+    // Record the membership only now that the journal exists. After a crash in between, the node
+    // would otherwise be a member without a journal, and refuse to start.
     if let Some((cluster, founders)) = cluster_to_adopt {
         tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders)).await??;
     }

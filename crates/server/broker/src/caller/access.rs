@@ -137,7 +137,8 @@ impl Caller {
     fn check_against_node(&self, change: &Change) -> Result<(), InvalidAccess> {
         if let Change::SetIssuer(name, issuer) = change {
             if self.enforcement() == Enforcement::Off {
-                // Any client could otherwise make the nodes send their token files to its server.
+                // The nodes send an issuer's `keys_token_file` to the issuer's server. Without
+                // access control, any client could name its own server and obtain that file.
                 let why =
                     "issuers cannot be set while auth.client is off: set it to accept or require";
                 return Err(InvalidAccess::Invalid(why.to_owned()));
@@ -200,7 +201,8 @@ impl Caller {
 
         // Nodes and anonymous callers are not users.
         let user = Principal::user(user.as_str())?;
-        // The admins in the settings are users even if they were never created.
+        // A user in `auth.admins` may have no entry in the directory. A token needs one, so the
+        // entry is created together with the token.
         let is_implied =
             self.gate.state.config.admins.contains(&user) && !directory.users.contains_key(&user);
         let mut changes = Vec::new();
@@ -418,7 +420,8 @@ fn change_text(change: &Change) -> String {
         let denied = rules_text(&role.deny);
         format!("{change} to allow [{allowed}] and deny [{denied}]")
     } else if let Change::SetIssuer(_, issuer) = change {
-        // These documents are long, and their hashes show whether they have changed.
+        // The keys and the CA certificates are too long for an audit record. Their hashes suffice
+        // to show whether they have changed.
         let keys = hash_text(&issuer.keys);
         let ca = hash_text(&issuer.ca);
         let issuer = Issuer { keys, ca, ..Issuer::clone(issuer) };

@@ -15,7 +15,7 @@ const DAY_MS: i64 = 24 * 3_600_000;
 /// The reason why announcements were not stored, or have an unknown outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 pub enum AnnounceError {
-    /// The request has this many announcements.
+    /// The request has more than `PER_REQUEST_MAX` announcements. The field is their number.
     #[error("the request has {0} announcements: send at most {PER_REQUEST_MAX} per request")]
     #[op(Malformed, effect = None, limit = PER_REQUEST_MAX, actual = _0)]
     TooMany(usize),
@@ -23,7 +23,7 @@ pub enum AnnounceError {
     #[error(transparent)]
     #[op(Malformed, effect = None)]
     Topic(#[from] InvalidTopicName),
-    /// Another field is invalid.
+    /// A field of an announcement, other than its topic, is invalid.
     #[error(transparent)]
     #[op(Malformed, effect = None)]
     Invalid(#[from] InvalidAnnouncement),

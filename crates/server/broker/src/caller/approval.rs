@@ -39,8 +39,10 @@ impl Caller {
         self.perform(act, approving).await
     }
 
-    /// The caller's name, if a topic that it creates needs approval under a policy with
-    /// `require-ticket`. The metadata group reads the policy, because this node's copy may be old.
+    /// The principal to record as the requester of a new topic, or `None` if the caller needs no
+    /// approval, because it is a node or has `approve`. Whether a policy with `require-ticket`
+    /// applies is decided by the metadata group, because this node's copy of the policies may be
+    /// old.
     pub(super) fn requester(&self, topic: &str) -> Result<Option<Principal>, AccessError> {
         if self.principal().is_node() || self.rights()?.allows(Action::Approve, topic) {
             return Ok(None);

@@ -1,5 +1,5 @@
-//! What callers leave in the audit log. Every operation that changes the cluster runs inside
-//! [`Caller::audited`]; a test calls every RPC and fails for one that does not.
+//! Writes the operations of callers to the audit log. Every operation that changes the cluster runs
+//! inside [`Caller::audited`]; a test calls every RPC and fails for one that does not.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -23,13 +23,16 @@ use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceFuture};
 
-/// A longer `detail` continues in the next record.
+/// Maximum size in bytes of the field `detail` of one audit record. A longer text is split over
+/// several records.
 const DETAIL_BYTES: usize = 8_000;
-/// A request may repeat a partition, and its text is longer than its encoding.
+/// Maximum number of partitions that the audit log lists for one request. A request may repeat a
+/// partition, and a partition takes more bytes as text than on the wire, so one request could
+/// otherwise flood the log.
 const PARTITIONS_LISTED_MAX: usize = 10_000;
 const TRACE_ID_DIGITS: usize = 32;
 
-/// An administrative operation, as its record describes it.
+/// The description of an administrative operation, from which its audit record is built.
 pub(super) struct Act {
     operation: &'static str,
     permission: Permission,
@@ -40,7 +43,8 @@ pub(super) struct Act {
 }
 
 impl Act {
-    /// `operation` is the name of the RPC. `name` is the topic or group, or [`super::CLUSTER`].
+    /// Describes an operation that needs the permission `action` on `name`, which is a topic, a
+    /// group or [`super::CLUSTER`]. `operation` is the name of the RPC.
     pub(super) fn new(operation: &'static str, action: Action, name: &str) -> Self {
         let permission = Permission { action, name: name.to_owned() };
         Self {
@@ -53,7 +57,7 @@ impl Act {
         }
     }
 
-    /// What the request asks for. It must not contain a secret.
+    /// Sets the text that describes the request's arguments. It must not contain a secret.
     pub(super) fn detail(self, detail: String) -> Self {
         Self { detail, ..self }
     }
@@ -62,18 +66,20 @@ impl Act {
         Self { ticket: Some(format!("{ticket:.300}")), ..self }
     }
 
-    /// The caller may do this even without the act's permission.
+    /// Marks the operation as allowed even if the caller lacks `permission`, as when a user changes
+    /// its own tokens.
     pub(super) fn authorized(self) -> Self {
         Self { is_authorized: true, ..self }
     }
 
-    /// A dry run changes nothing, and is not recorded.
+    /// Sets whether the operation is a dry run, which changes nothing and is not recorded.
     pub(super) fn dry_run(self, is_dry_run: bool) -> Self {
         Self { is_dry_run, ..self }
     }
 }
 
-/// An error that can say that an operation was not admitted.
+/// An error type that can wrap an [`AccessError`]. [`Caller::audited`] needs that to reject an
+/// operation while the audit log is full.
 pub(super) trait Refusable: OperationError {
     fn refused(error: AccessError) -> Self;
 }
@@ -102,11 +108,11 @@ impl Refusable for GroupError {
     }
 }
 
-/// Records an act with the outcome `unknown` if its future is dropped, because the change may still
-/// take effect after the client has disconnected.
+/// A guard that records an operation with the outcome `unknown` if its future is dropped, because
+/// the change may still take effect after the client has disconnected.
 struct ActInProgress<'a> {
     recorder: &'a Recorder,
-    /// Taken when the operation completes.
+    /// The record to write on drop. It is taken out when the operation completes.
     record: Option<Record>,
 }
 
@@ -117,7 +123,8 @@ impl Drop for ActInProgress<'_> {
         if record.rule.is_some() {
             self.recorder.add(record);
         } else {
-            // No rule allowed the act. Failures are merged, so such a caller cannot fill the log.
+            // No rule allowed the operation, so record it as a failure. Repeated failures are
+            // merged, which keeps an unauthorized caller from filling the log.
             self.recorder.add_failure(record);
         }
     }
@@ -153,7 +160,8 @@ impl Caller {
         Ok(Self { claimed_address: claimed, ..self })
     }
 
-    /// The node's audit log and this caller's name in it, if the node records.
+    /// The node's audit recorder and this caller's identity in its records. `None` if the audit log
+    /// is off.
     pub(crate) fn audit(&self) -> Option<(&Arc<Recorder>, &Arc<Actor>)> {
         self.broker().audit().recorder().zip(self.actor.as_ref())
     }
@@ -174,7 +182,8 @@ impl Caller {
             };
             recorder.admit().map_err(E::refused)?;
 
-            // Only an allowed act is announced, so that other callers cannot fill the log.
+            // The start of an operation is recorded only if the caller has the permission, so that
+            // unauthorized callers cannot fill the log.
             let Permission { action, name } = &act.permission;
             let is_allowed =
                 act.is_authorized || self.rights().is_ok_and(|rights| rights.allows(*action, name));
@@ -202,7 +211,8 @@ impl Caller {
         }
     }
 
-    /// Like [`Self::audited`], for an operation that needs only the act's permission.
+    /// Checks the permission that `act` names, and then runs `operation`, both inside
+    /// [`Self::audited`]. Use it for an operation that needs no other permission.
     pub(super) fn perform<T, E: OperationError>(
         &self,
         act: Act,
@@ -231,7 +241,7 @@ impl Caller {
         }
     }
 
-    /// Partitions, each with an optional offset, as `fees/0=17`.
+    /// Formats partitions for the audit log, each with an optional offset, as in `fees/0=17`.
     pub(super) fn partitions_text(
         &self,
         partitions: impl Iterator<Item = (PartitionId, Option<u64>)>,
@@ -255,7 +265,8 @@ impl Caller {
         self.trace.map(|id| format!("{:032x}", u128::from_be_bytes(id)))
     }
 
-    /// Counts and records that a permission was denied, by this verdict or for this reason.
+    /// Adds a denial to the node's list of denials, to the metrics and to the audit log. `verdict`
+    /// supplies the deciding rule, and `why` the explanation.
     pub(super) fn record_denial(&self, permission: &Permission, verdict: Verdict<'_>, why: &str) {
         self.add_to_denials(permission);
         crate::metrics::denied(permission.action);
@@ -343,7 +354,8 @@ impl Caller {
         }
     }
 
-    /// Reads the positions that an offset commit is about to replace with `positions`.
+    /// Prepares the audit records of an offset commit. They cover the range from each old position
+    /// to the new one in `positions`, so call this before the commit replaces the old positions.
     pub(super) fn begin_commit_audit(
         &self,
         group: &str,
@@ -371,7 +383,7 @@ impl Caller {
 /// An offset commit in progress.
 pub(super) struct Committing<'a> {
     caller: &'a Caller,
-    /// `None` without an audit log.
+    /// The change to record, or `None` if the audit log is off.
     change: Option<PositionChange>,
 }
 
@@ -403,7 +415,7 @@ fn parse_trace_id(traceparent: &str) -> Option<[u8; 16]> {
     u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes)
 }
 
-/// Records an act that returned an error. Returns whether a record was queued.
+/// Records an operation that returned an error. Returns whether a record was queued.
 fn add_failed_act(recorder: &Recorder, mut record: Record, error: &impl OperationError) -> bool {
     // The check of the permission has already recorded a denial.
     if error.code() == ErrorCode::Denied {
@@ -418,7 +430,7 @@ fn add_failed_act(recorder: &Recorder, mut record: Record, error: &impl Operatio
     if error.effect() == Effect::None {
         return recorder.add_failure(Record { outcome: Outcome::Failed, ..record });
     }
-    // The act may have taken effect, so its outcome stays `unknown`.
+    // The operation may have taken effect, so its outcome stays `unknown`.
     recorder.add(record);
     true
 }

@@ -21,7 +21,8 @@ impl Caller {
         self.perform(Act::new("BeginBackup", Backup, CLUSTER), taking).await
     }
 
-    /// A page of this node's view of a point.
+    /// Describes one page, starting at `from`, of the data that this node holds for the backup
+    /// point `point`.
     pub async fn describe_backup(&self, point: u64, from: u64) -> BackupResult<Page> {
         self.guard(Backup, CLUSTER, self.broker().inner.hosting.describe_view(point, from)).await
     }
@@ -38,7 +39,8 @@ impl Caller {
             let inner = &self.broker().inner;
             let mut permit = FetchPermit::default();
             let topic = self.broker().image().topic_by_id(&read.partition.topic).cloned();
-            // The first batch is returned whatever its size.
+            // A read returns its first batch even if that exceeds `bytes_max`, so reserve memory
+            // for the largest batch that the topic allows.
             let reserved_bytes =
                 read.bytes_max.max(topic.map_or(0, |topic| topic.config.max_batch_bytes));
             let reserving = inner.fetch_memory.reserve(quota, &mut permit, reserved_bytes);
@@ -62,7 +64,8 @@ impl Caller {
         self.guard(Backup, CLUSTER, reading).await
     }
 
-    /// Drops the views of a point. With `taken_at`, also records that its backup is complete.
+    /// Releases the data that the nodes hold for a backup point. `taken_at` is the time of a
+    /// completed backup, which is then stored in the metadata. `None` abandons the backup.
     pub async fn finish_backup(
         &self,
         point: u64,
@@ -74,7 +77,8 @@ impl Caller {
             let broker = self.broker();
             broker.inner.hosting.drop_point(point).await;
             let Some(taken_at) = taken_at else { return Ok(()) };
-            // A time in the future would silence the alert.
+            // The client supplies the time. A time in the future would silence the alert on the age
+            // of the last backup.
             let taken_at = taken_at.min(broker.cluster_time());
             Ok(broker.node.metadata.record_backup(taken_at, deadline).await?)
         };

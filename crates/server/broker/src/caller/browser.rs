@@ -13,7 +13,9 @@ use super::access::{IssuedToken, generate_token};
 use super::{AccessChangeError, Caller, Credential};
 
 const LIFETIME_MS: i64 = 12 * 60 * 60 * 1_000;
-/// An ID token expires within minutes, so its browser token lasts a working day instead.
+/// The lifetime in milliseconds of a browser token that is created with an OpenID ID token: a
+/// working day. Other browser tokens expire with the credential that created them, but an ID token
+/// lasts only minutes.
 const CONSOLE_LIFETIME_MS: i64 = 8 * 60 * 60 * 1_000;
 
 impl Caller {
@@ -82,8 +84,8 @@ impl Caller {
         }
     }
 
-    /// Fails if the caller uses a browser token. It guards the operations with which the thief of
-    /// such a token could keep access after the token has ended.
+    /// Fails if the caller uses a browser token. Call it before creating tokens or changing access,
+    /// by which the thief of a browser token could keep access after that token has ended.
     pub(super) fn deny_browser_token(&self) -> Result<(), AccessError> {
         let Credential::Token(id) = self.credential() else { return Ok(()) };
         if is_api_token(&self.broker().image().access, id) {

@@ -42,8 +42,8 @@ impl Caller {
         Ok((self.broker().describe_cluster(), warnings))
     }
 
-    /// This node's figures of the topics and groups that the caller may see. The traffic needs
-    /// `inspect`.
+    /// This node's statistics of the topics and groups that the caller may see. The node's byte
+    /// rates are included only if the caller has `inspect`.
     ///
     /// # Errors
     /// If the credential has ended.
@@ -152,7 +152,8 @@ impl Caller {
         .await
     }
 
-    /// Changes a node's state. A check, and a node that drains itself, need only `inspect`.
+    /// Changes a node's state. Needs `operate`, except that `inspect` suffices for
+    /// `NodeChange::CheckStop` and for a node that drains itself.
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
@@ -171,7 +172,8 @@ impl Caller {
         self.perform(act.dry_run(is_check), self.broker().change_node(node, change, deadline)).await
     }
 
-    /// Compares the cluster with a target, and starts the changes that are due.
+    /// Compares the cluster's nodes with the addresses in `target`, and starts the changes that
+    /// bring the cluster closer to that list.
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.

@@ -1,4 +1,5 @@
-//! What a reader of a topic may do about its dead letters without a rule for that.
+//! The implied permissions for dead letters: a consumer of the topic `T` may create `T.dlq`, even
+//! if no rule gives it `create`.
 
 use quipu_access::Action;
 use quipu_types::dead_letters::{TOPIC_SUFFIX, topic_settings};
@@ -6,8 +7,9 @@ use quipu_types::dead_letters::{TOPIC_SUFFIX, topic_settings};
 use super::{Caller, Rights};
 use crate::topics::{ConfigTexts, CreateTopic};
 
-/// Whether a name has the word `dlq`, as `fees.dlq` and `court.dlq.fees` do. A rule that allows
-/// publishing to any other topic must not turn its events into open dead letters.
+/// Whether a name has the word `dlq`, as `fees.dlq` and `court.dlq.fees` do. `publish` suffices to
+/// register a topic with that word as holding dead letters. Other topics need more, or any
+/// publisher could make an ordinary topic's events count as open dead letters.
 pub(super) fn is_named_for_dead_letters(topic: &str) -> bool {
     topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq"))
 }
@@ -27,8 +29,9 @@ impl Rights<'_> {
 }
 
 impl Caller {
-    /// The topic to create in place of `request`, if only the caller's `subscribe` allows it. All
-    /// consumers of the source share that topic, so the cluster chooses its size and its settings.
+    /// The request to execute in place of `request`, if the caller may create `T.dlq` only because
+    /// it has `subscribe` on `T`. All consumers of `T` share `T.dlq`, so the cluster chooses its
+    /// size and its settings. `None` means that the ordinary permission `create` decides.
     pub(super) async fn dead_letter_topic(&self, request: &CreateTopic) -> Option<CreateTopic> {
         let name = request.name.as_str();
         let source = name.strip_suffix(TOPIC_SUFFIX)?;

@@ -12,7 +12,8 @@ impl Rights<'_> {
         self.allows(Action::Describe, topic.as_str())
     }
 
-    /// A deleted topic has no name, so its positions reveal nothing.
+    /// Whether the caller has `describe` on the partition's topic. A partition of a deleted topic
+    /// is visible, because it has no name that it could reveal.
     fn may_see_partition(&self, partition: PartitionId) -> bool {
         self.name_of(partition.topic).is_none_or(|name| self.allows(Action::Describe, name))
     }
@@ -29,7 +30,8 @@ impl Rights<'_> {
         }
 
         if count_topic_mentions(&group) < mentions_before {
-            // These texts may name a topic that was removed.
+            // The reason for the last change and the members' patterns may contain the name of a
+            // topic that was hidden above.
             group.last_change.clear();
             for member in &mut group.members {
                 member.patterns.clear();
@@ -38,8 +40,10 @@ impl Rights<'_> {
         group
     }
 
-    /// The subscription and the assignment of a member are encoded again only if they name a hidden
-    /// topic, because that drops their user data. Only the consumer protocol can be decoded.
+    /// Removes the topics that the caller may not see from each member's subscription and
+    /// assignment. Encoding them again drops their user data, so that is done only if they name a
+    /// hidden topic. Bytes that are not valid in Kafka's consumer protocol are not searched for
+    /// names.
     pub(super) fn visible_classic_group(&self, mut group: Description) -> Description {
         if group.protocol_type != consumer::PROTOCOL_TYPE || !self.is_enforced() {
             return group;

@@ -37,7 +37,8 @@ pub struct Member {
     group: String,
     /// The subscription as the client sent it.
     wanted: TopicSelection,
-    /// The image in which `wanted` was last limited to the allowed topics.
+    /// The metadata version at which `wanted` was last limited to the allowed topics. In a later
+    /// version, its patterns may match other topics.
     limited_at: MetadataVersion,
 }
 
@@ -54,7 +55,8 @@ impl Rights<'_> {
         if may_inspect { Ok(()) } else { self.check(Action::Join, group) }
     }
 
-    /// Whether the rules allow changing a group from outside, even if they are not enforced yet.
+    /// Whether the caller has `reset` or `forget` on a group, and so may change it without being a
+    /// member. The rules count even with `auth.client = accept`.
     pub(super) fn may_administer(&self, group: &str) -> bool {
         let allows = |action| {
             self.grants.as_ref().is_some_and(|grants| grants.judge(action, group).is_allowed())
@@ -102,7 +104,8 @@ impl Caller {
         let limited_at = self.broker().image().version;
         command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
 
-        // A member of this group would keep every worker from storing its first dead letter.
+        // Workers register their dead-letter topics by committing offsets for this group without
+        // joining it. A member of the group would block those commits.
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
@@ -146,7 +149,8 @@ impl Caller {
 
         let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
         for check in self.check_topics(Action::Subscribe, topics.into_iter()).await {
-            // A member commits only what it owns, and may do so for a topic that was just deleted.
+            // For a member, only a denial is an error. It commits only the partitions that it owns,
+            // and their topic may be unknown because it was just deleted.
             if command.member.is_none() || matches!(check, Err(RouteError::Access(_))) {
                 check?;
             }
@@ -178,7 +182,8 @@ impl Caller {
         Ok(results)
     }
 
-    /// Like [`Self::fetch_positions`], but waits while one of the named partitions is staged.
+    /// Like [`Self::fetch_positions`], but waits while an open transaction has staged a position in
+    /// one of the named partitions.
     pub async fn fetch_offsets(
         &self,
         group: &str,
@@ -194,8 +199,9 @@ impl Caller {
         Ok(stored)
     }
 
-    /// Reads stored positions. Needs `join` or `inspect`, except for the group that tracks dead
-    /// letters. Each named partition needs `describe`, and a list of all positions omits the others.
+    /// Reads the stored positions in `partitions`, or all of them for `None`. Needs `join` or
+    /// `inspect`, except for the group that tracks dead letters. Each named partition needs
+    /// `describe`. A list of all positions omits the topics on which the caller lacks `describe`.
     pub async fn fetch_positions(
         &self,
         group: &str,
@@ -231,6 +237,7 @@ impl Caller {
     }
 
     /// The groups that this node coordinates and the caller may see, and the shards that it leads.
+    /// If the credential has ended, the caller sees no group.
     #[must_use]
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
         let (mut groups, shards) = self.groups().list_groups();
@@ -425,15 +432,15 @@ impl Caller {
         Ok(())
     }
 
-    /// The host of an authenticated member is stored as `principal@address`
-    /// (`docs/formats/groups.md`).
+    /// Prefixes the `host` of an authenticated member with `principal@`, from which `check_owner`
+    /// later reads the member's owner (`docs/formats/groups.md`).
     fn add_owner(&self, host: &mut String) {
         if self.credential() != Credential::None {
             *host = format!("{}@{host}", self.principal());
         }
     }
 
-    /// Checks that neither id names a member of another principal.
+    /// Checks that neither the member id nor the instance id belongs to another principal's member.
     fn check_owner(&self, group: &str, member: &str, instance: Option<&str>) -> Result<()> {
         let is_foreign = |host: &String| {
             host.rsplit_once('@').is_some_and(|(owner, _)| owner != self.principal().as_str())

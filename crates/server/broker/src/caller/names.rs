@@ -13,8 +13,9 @@ use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter};
 use crate::names::Alias;
 
-/// Replaces the topics of an alias that the caller may not see. If they were omitted, a client would
-/// write to an older topic, or skip one. The name is reserved, so that its lookup is denied.
+/// The placeholder for each topic of an alias that the caller may not see. If hidden topics were
+/// omitted instead, a producer would write to an older topic, and a consumer would skip one. The
+/// name is reserved, so its lookup is denied.
 const HIDDEN: &str = "__quipu.hidden";
 
 impl Rights<'_> {
@@ -47,8 +48,9 @@ impl Rights<'_> {
 }
 
 impl Caller {
-    /// As [`Self::cluster_metadata`], and also returns the requested names that are aliases. The
-    /// metadata has the last topic of each such alias instead, if the caller may see that topic.
+    /// As [`Self::cluster_metadata`], and also returns the requested names that are aliases. In
+    /// place of an alias, the metadata describes its last topic, to which producers write, if the
+    /// caller may see that topic.
     pub async fn cluster_metadata_with_aliases(
         &self,
         filter: &TopicFilter,

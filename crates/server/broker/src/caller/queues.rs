@@ -22,10 +22,12 @@ use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 use crate::queues::{ChangeQueue, NamedQueue};
 use crate::topics::LookupError;
 
-/// A `Receive` holds its memory during a quorum write. It therefore reserves this much for each
-/// requested record and not the maximum, and returns fewer records if they are larger.
+/// The bytes of fetch memory that a `Receive` reserves per requested record. It holds the memory
+/// during a quorum write, so reserving the maximum response size would block other readers. If the
+/// records are larger, it returns fewer of them.
 const RESERVED_RECORD_BYTES: usize = 8 << 10;
-/// The smallest reservation, because the first record is returned whatever its size.
+/// The minimum bytes of fetch memory that a `Receive` reserves. Its first record is returned even
+/// if it is much larger than [`RESERVED_RECORD_BYTES`].
 const RESERVED_BYTES_MIN: usize = 1 << 20;
 
 impl Rights<'_> {
@@ -46,7 +48,8 @@ impl Rights<'_> {
         self.allows(Action::Describe, topic) && self.may_see_group(name)
     }
 
-    /// A publisher needs the definitions, to check a delay or to wait for a queue.
+    /// Whether the caller may see the definition of the queue `name`. A publisher of the topic may,
+    /// because it needs the definitions to check a delay or to wait for a queue.
     fn may_list_queue(&self, topic: &str, name: &str) -> bool {
         self.allows(Action::Publish, topic)
             || (self.allows(Action::Describe, topic)
@@ -105,15 +108,17 @@ impl Caller {
         self.audited(act.dry_run(request.is_validate_only), changing).await
     }
 
-    /// The queues that the caller may see, and the longest delay in a named topic, which needs
-    /// `describe`. An empty `topic` or `name` matches all.
+    /// The queues that the caller may see, and the longest delay that a record of `topic` may have.
+    /// An empty `topic` or `name` matches all. A named topic needs `describe`; without one, the
+    /// delay is zero.
     pub async fn list_queues(
         &self,
         topic: &str,
         name: &str,
         deadline: Deadline,
     ) -> Result<(Vec<NamedQueue>, Duration), LookupError> {
-        // A gateway looks up one queue for each request, which must not wait for a refresh.
+        // Skip the refresh if a single queue is requested and known. A gateway makes that lookup
+        // for each of its requests, and a refresh would delay them all.
         if topic.is_empty() || name.is_empty() || self.rights()?.queues(topic, name).is_empty() {
             self.refresh_metadata(deadline).await;
         }
@@ -202,7 +207,8 @@ impl Caller {
         };
 
         let allowed_bytes = self.fetch_bytes_max(reserved_bytes.min(bytes_max)).max(1);
-        // A size above the limit stays as it is, and is rejected.
+        // Lower the requested size, or the default 0, to `allowed_bytes`. A size above
+        // `QUEUE_RECEIVE_BYTES_MAX` is left unchanged, so that the queue rejects it.
         let requested_bytes = command.bytes_max as usize;
         if requested_bytes == 0
             || (allowed_bytes..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested_bytes)
@@ -230,7 +236,8 @@ impl Caller {
         Ok((received, permit))
     }
 
-    /// Applies verdicts. Needs `join` and `subscribe`.
+    /// Applies a receiver's verdicts, such as acknowledgements, to locked records. Needs `join` and
+    /// `subscribe`.
     pub async fn settle(
         &self,
         queue: &QueueRef,
@@ -304,7 +311,8 @@ impl Caller {
         self.rights_for(|rights| rights.may_receive(queues)).await?.check_receives(queues)
     }
 
-    /// Ends a wait early if the caller loses its permission, or this node its majority.
+    /// Awaits `waiting`, but fails early if `check` starts to deny the caller, or if this node is
+    /// cut off from the majority.
     async fn while_allowed<T>(
         &self,
         check: impl Fn(&Rights<'_>) -> Result<(), RouteError>,

@@ -1,6 +1,6 @@
-//! The quotas of a caller. Nodes and the users in `auth.admins` have none, so that no quota can lock
-//! them out. Neither have callers without credentials, because the operator may be among them.
-//! For the same reason, the limit on connections does not apply to a caller with `govern`.
+//! The quotas of a caller. No quota may lock out the operator. Nodes and the users in `auth.admins`
+//! are therefore exempt, and so are anonymous callers, because the operator may be among them. A
+//! caller with `govern` is exempt from the limit on connections.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub enum Usage {
     Publish(usize),
     /// A fetch or a search. Its bytes are charged when they have been read.
     Fetch,
-    /// Nothing else.
+    /// A request that counts only toward the limit on requests.
     Other,
 }
 
@@ -58,7 +58,7 @@ impl Caller {
         Ok(())
     }
 
-    /// How long the client should wait before it sends another such request: at most 2 s.
+    /// How long the client should wait before its next request of the kind `usage`: at most 2 s.
     #[must_use]
     pub fn quota_pause(&self, usage: Usage) -> Duration {
         if !self.has_quotas() {

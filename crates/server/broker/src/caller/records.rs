@@ -179,7 +179,7 @@ impl Caller {
     }
 }
 
-/// Adds the positions that were not read to the result of a fetch.
+/// Adds to the result of a fetch an error for each position whose permission check failed.
 fn with_refused(
     mut fetched: Fetched,
     command: &FetchCommand,

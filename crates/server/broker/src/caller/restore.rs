@@ -48,7 +48,8 @@ impl Caller {
         self.perform(act, self.broker().restorer().restore_topic(backup, request, deadline)).await
     }
 
-    /// Adds a part of the settings. Returns the entries that the cluster keeps in another form.
+    /// Restores one part of a backup's settings. Returns the entries that were not restored,
+    /// because the cluster already has them with other contents.
     pub async fn restore_settings(
         &self,
         backup: &str,
@@ -62,7 +63,8 @@ impl Caller {
         self.perform(restore_act(backup, "access, schemas, policies and names"), restoring).await
     }
 
-    /// Stores the next piece of a partition. The audit record of its topic covers this.
+    /// Stores the next piece of a partition. It writes no audit record, because
+    /// [`Self::restore_topic`] has written one for the whole topic.
     pub async fn restore_partition(
         &self,
         backup: &str,

@@ -1,5 +1,6 @@
-//! Who may read a schema by its id: a caller that may see a subject that has the schema, or a topic
-//! that uses such a subject. A deserializer knows only the id, and usually has no rule for subjects.
+//! The permission to read a schema by its id. The caller needs `describe` on a subject that has the
+//! schema, or on a topic that uses one of those subjects. Topics count because a deserializer knows
+//! only the id, and usually has no rule for subjects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +15,8 @@ use super::schemas::PREFIX;
 use super::{Caller, Rights};
 use crate::topics::ConfigTexts;
 
-/// The number of schemas whose details one produce request may get. The check of each walks all
-/// versions and all topics.
+/// Maximum number of schemas for which one produce request gets detailed validation errors. It
+/// bounds the cost of the permission checks, each of which scans all versions and all topics.
 const DETAILED_SCHEMAS_MAX: usize = 16;
 
 impl Rights<'_> {
@@ -26,8 +27,9 @@ impl Rights<'_> {
 }
 
 impl Caller {
-    /// Removes the details of values that do not match a schema which the caller may not read. A
-    /// publisher selects the subject with `ce_type`, and the details quote the schema.
+    /// Removes the details from validation errors whose schema the caller may not read. The details
+    /// quote the schema, and a publisher selects the subject with `ce_type`, so it could otherwise
+    /// read a hidden schema by sending invalid values.
     pub(super) fn hide_schemas<'a>(&self, reports: impl Iterator<Item = &'a mut InvalidRecord>) {
         let mut readable = BTreeMap::new();
         for report in reports {

@@ -19,7 +19,7 @@ use super::{CLUSTER, Caller, Rights};
 
 type Result<T> = std::result::Result<T, SchemaError>;
 
-/// What rules put before the name of a subject.
+/// The prefix of a subject's name in access rules, as in `describe:schema.fees-value`.
 pub(super) const PREFIX: &str = "schema.";
 
 fn permission_name(subject: &Subject) -> String {
@@ -61,7 +61,8 @@ impl Caller {
         let name = permission_name(subject);
         let rights = self.rights_for(|rights| rights.allows(Action::Create, &name)).await?;
 
-        // Serializers register their schema at every start, even if CI has already done so.
+        // Serializers register their schema at every start, even if a deployment has already done
+        // so. For a caller without `create`, a lookup therefore replaces the registration.
         let is_plain = id.is_none() && version.is_none();
         if is_plain && !rights.allows(Action::Create, &name) && rights.may_see_subject(subject) {
             let absence_codes = [ErrorCode::UnknownSubject, ErrorCode::UnknownSchema];
@@ -124,7 +125,7 @@ impl Caller {
     }
 
     /// A schema with its id, and the highest id that was assigned. Needs `describe` on a subject
-    /// that has the schema, or on a topic that uses such a subject.
+    /// that has the schema, or on a topic that uses one of those subjects.
     ///
     /// # Errors
     /// [`SchemaError`].
@@ -255,7 +256,7 @@ impl Caller {
         ChangeSchemaSettings { subject, set, mut reset, force }: ChangeSchemaSettings,
         deadline: Deadline,
     ) -> Result<(SchemaSettings, EffectiveSettings)> {
-        // A request may name a key any number of times.
+        // Remove repeated keys, so that a request cannot inflate its audit record.
         reset = SchemaSettingKey::ALL.iter().copied().filter(|key| reset.contains(key)).collect();
         let name = subject.as_ref().map_or_else(|| format!("{PREFIX}*"), permission_name);
         let act = Act::new("ChangeSchemaSettings", Action::Alter, &name).detail(format!(
@@ -280,8 +281,9 @@ impl Caller {
     }
 }
 
-/// Whether a subject would get initial settings that omit a check of the registry's settings. Typed
-/// services request the policy `LENIENT`, so it counts only if the operator has chosen `STRICT`.
+/// Whether the request gives a new subject initial settings that are less strict than the
+/// registry's. Typed services routinely request the policy `LENIENT`, so that counts as less strict
+/// only if the operator has explicitly chosen `STRICT`.
 fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
     // An initial setting applies only with the first version, and only if the subject lacks it.
     let has_version =

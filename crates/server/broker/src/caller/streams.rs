@@ -45,7 +45,9 @@ impl Caller {
         self.audited(act.detail(write.stream().to_owned()), writing).await
     }
 
-    /// Repeats the decision until apply accepts it. A decision fails after the deadline.
+    /// Checks a write against the stream's current state, and appends it on the condition that no
+    /// conflicting write is applied in between. Starts over if one is. The loop ends because the
+    /// check fails after the deadline.
     async fn decide_and_append(
         &self,
         id: PartitionId,
@@ -77,7 +79,7 @@ impl Caller {
                     let offset = produced.base_offset.expect("a committed batch has an offset");
                     return Ok(write.stored(head, offset));
                 }
-                // Another write was applied after the decision.
+                // A write to a stream of the same slot was applied after the check, so check again.
                 Err(ProduceError::Append(AppendError::Refused(AppendRefused::SlotChanged))) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -99,7 +101,8 @@ impl Caller {
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
 
         let page_bytes = page_bytes_max(located.event_count());
-        // The first event is returned whatever its size.
+        // A page has its first event even if that exceeds the page size, so reserve memory for the
+        // largest batch that the topic allows.
         let reserved_bytes = page_bytes.max(route.topic.config.max_batch_bytes);
         let memory = &broker.inner.fetch_memory;
         let mut permit = FetchPermit::default();

@@ -161,7 +161,8 @@ impl Caller {
     /// Waits until later lookups include every change that any node has completed, unless the
     /// metadata group is unavailable. Needs no permission.
     pub async fn refresh_metadata(&self, deadline: Deadline) {
-        // A single node applies a change before it responds, and a refresh can take 100 ms.
+        // A cluster of one node applies each change before it responds, so its image is always
+        // current. It skips the refresh, which can take 100 ms.
         if self.broker().image().nodes.len() > 1 {
             self.broker().node.confirm_for_reader(deadline).await;
         }
@@ -268,7 +269,7 @@ impl Caller {
         .await
     }
 
-    /// Removes the policy of a pattern. Needs the same as [`Self::set_policy`].
+    /// Removes the policy of a pattern. Needs the permissions that [`Self::set_policy`] needs.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -323,8 +324,9 @@ impl Caller {
         }
     }
 
-    /// A policy sets retention, so any change of it may delete events. `ticket_rule` is its new value
-    /// of `require-ticket`.
+    /// Checks the permissions to set or remove the policy of `pattern`. They include `delete`,
+    /// because a policy can shorten retention. `ticket_rule` is the policy's new value of
+    /// `require-ticket`, if it has one.
     async fn require_for_policy(
         &self,
         pattern: &str,

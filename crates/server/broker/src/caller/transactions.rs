@@ -129,7 +129,8 @@ impl Caller {
     }
 
     /// The transactional ids that this node coordinates and the caller may see, without the topics
-    /// and groups that it may not see, and the shards that this node leads.
+    /// and groups that it may not see, and the shards that this node leads. If the credential has
+    /// ended, the caller sees no id.
     #[must_use]
     pub fn list_transactions(
         &self,
@@ -172,7 +173,9 @@ impl Caller {
         Ok(route.find(&shard)?.open_transactions())
     }
 
-    /// The group's coordinator does not know the transactional id, so it checks the producer id.
+    /// Checks that the caller may stage offsets as `sender`. The group's coordinator identifies a
+    /// transaction only by its producer id. `join` on the transactional id therefore does not
+    /// suffice: the producer id must not belong to another principal.
     async fn check_stager(&self, sender: &Sender, group: &str) -> Result<()> {
         self.require(Action::Join, &sender.id).await.map_err(refused)?;
         if self.enforcement() == Enforcement::Require

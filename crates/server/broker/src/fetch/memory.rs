@@ -15,21 +15,23 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const UNIT_BYTES: usize = 1 << 10;
 /// Maximum bytes of responses that a node holds at a time, the same as the limit for requests.
 const BYTES_MAX: usize = limits::NODE_REQUEST_BYTES_MAX;
-/// The limit for one IP address, so that a client that does not read its responses leaves most of
-/// the memory to others.
+/// Maximum bytes of fetch responses held for one IP address, so that a client that does not read
+/// its responses leaves most of the memory to others.
 const ADDRESS_BYTES_MAX: usize = BYTES_MAX / 4;
-/// The limit for one principal, over all its connections and addresses.
+/// Maximum bytes of fetch responses held for one principal, over all its connections and addresses.
 const PRINCIPAL_BYTES_MAX: usize = BYTES_MAX / 4;
-/// The limit for one connection: two responses of the maximum size, so that the next response can
-/// be read from the log while the previous one is being sent.
+/// Maximum bytes of fetch responses held for one connection. It allows two responses of the maximum
+/// size, so that the next one can be read from the log while the previous one is being sent.
 const CONNECTION_BYTES_MAX: usize = 2 * limits::FETCH_RESPONSE_BYTES_MAX;
 
 const _: () = assert!(2 * CONNECTION_BYTES_MAX <= ADDRESS_BYTES_MAX);
 
-/// Size limit of the fallback response for a connection that cannot reserve memory. It lets a
-/// client make progress while other clients at the same address do not read their responses.
+/// Maximum bytes of a *fallback response*: a small response from a separate budget, for a
+/// connection that cannot reserve ordinary fetch memory. It lets a client make progress while other
+/// clients at the same address do not read their responses.
 const FALLBACK_BYTES_MAX: usize = 128 << 10;
-/// Maximum number of connections that hold such a fallback response at a time.
+/// Maximum number of fallback responses (see [`FALLBACK_BYTES_MAX`]) that the node holds at a time.
+/// A connection holds at most one.
 const FALLBACKS_MAX: usize = 1_024;
 /// Maximum number of fallback responses of one principal.
 const PRINCIPAL_FALLBACKS_MAX: usize = FALLBACKS_MAX / 4;
@@ -38,7 +40,7 @@ const PRINCIPAL_FALLBACKS_MAX: usize = FALLBACKS_MAX / 4;
 /// its share of the node's request memory while it waits, so without this limit one client could
 /// block the requests of all others.
 const ADDRESS_REQUEST_BYTES_MAX: usize = limits::NODE_REQUEST_BYTES_MAX / 8;
-/// The memory that a waiting fetch uses in addition to its request.
+/// The estimated bytes of memory that a waiting fetch uses in addition to its request.
 const FETCH_OVERHEAD_BYTES: usize = 4 << 10;
 /// Each connection has this much memory of its own for fetch requests, so that it makes progress
 /// while other clients at the same address use up the address's limit.
@@ -125,7 +127,7 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// All the requested memory was reserved, so the response needs no lower limit.
+    /// A reservation of all the requested memory, which does not lower the response's size limit.
     fn full(permits: QuotaPermits) -> Self {
         Self { permits: Some(permits), bytes_max: usize::MAX }
     }
@@ -255,7 +257,8 @@ fn new_semaphore(bytes: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(bytes / UNIT_BYTES))
 }
 
-/// Returns a client's quota, which exists for as long as the client is fetching.
+/// Returns the semaphore of `client`, or creates one with permits for `bytes`. The map holds it
+/// weakly, so it exists only while a quota or a permit refers to it.
 fn client_semaphore<K: Hash + Eq>(
     clients: &mut HashMap<K, Weak<Semaphore>>,
     client: K,

@@ -1,4 +1,6 @@
-//! Reads one partition incrementally, over the rounds of a fetch.
+//! Reads one partition incrementally. A fetch runs in *rounds*: it reads what is available, and
+//! waits for the partitions to grow if that is not enough. A partition's *bounds* ([`Progress`])
+//! are its log start and its high watermark.
 
 use bytes::Bytes;
 use quipu_partition::PartitionHandle;
@@ -13,14 +15,14 @@ use super::{FetchError, FetchedBatches};
 pub(crate) trait Readable: Send + 'static {
     fn watch(&self) -> watch::Receiver<Progress>;
 
-    /// How far a reader may read within `bounds`.
+    /// How far a reader may read while the partition has these `bounds`. The default suits a
+    /// partition without transactions.
     fn ends(&self, bounds: Progress) -> Ends {
         Ends { last_stable: bounds.high_watermark(), readable: bounds.high_watermark() }
     }
 
-    /// Reads whole batches starting at `from`, up to `bytes_max`. If `must_return_batch`, the first
-    /// batch is returned even if it exceeds the limit; otherwise only the header of such a batch is
-    /// read. Blocks.
+    /// Reads whole batches starting at `from`, up to `bytes_max`. If the first batch alone exceeds
+    /// the limit, it is returned if `must_return_batch`, and otherwise the result is empty. Blocks.
     fn read(
         &self,
         from: Offset,
@@ -29,11 +31,12 @@ pub(crate) trait Readable: Send + 'static {
     ) -> Result<Vec<Bytes>, FetchError>;
 }
 
-/// The ends of a partition for one reader. Neither is above the high watermark.
+/// The offsets that limit one reader of a partition. Both are at most the high watermark.
 #[derive(Clone, Copy)]
 pub(crate) struct Ends {
     last_stable: Offset,
-    /// The offset at which the reader must stop.
+    /// The first offset that the reader may not read: the last stable offset or the high watermark,
+    /// depending on its [`Isolation`].
     readable: Offset,
 }
 
@@ -42,7 +45,7 @@ pub(crate) struct Ends {
 pub enum Isolation {
     /// Nothing at or above the last stable offset, and aborted batches without their records.
     Committed,
-    /// The stored batches.
+    /// All batches below the high watermark, including those of open and aborted transactions.
     Uncommitted,
 }
 
@@ -82,7 +85,8 @@ impl Readable for Source {
     }
 }
 
-/// How often one round reads on to find a batch that has records.
+/// Maximum number of reads of a partition in one round, while they return only batches without
+/// records. Compaction and aborted transactions can leave long runs of empty batches.
 const EMPTY_READS_MAX: usize = 64;
 
 /// A partition and the batches read from it so far.
@@ -93,16 +97,18 @@ pub(crate) struct Reader<R> {
     /// The offset to read next.
     next: Offset,
     bytes_max: usize,
-    /// The partition's bounds at the first check and at the latest check.
+    /// The partition's log start and high watermark when the fetch began.
     first_bounds: Progress,
+    /// The partition's log start and high watermark at the latest check.
     bounds: Progress,
     /// The result of [`Readable::ends`] for `bounds`.
     ends: Ends,
     batches: Vec<Bytes>,
     bytes: usize,
-    /// False while it has read only empty batches.
+    /// Whether any batch in `batches` has a record.
     pub(super) has_records: bool,
-    /// False while all records that it has read may precede the requested offset.
+    /// Whether `batches` is certain to have a record at or after the requested offset. The first
+    /// batch may begin before that offset, and compaction may have left only its earlier records.
     pub(super) has_new_records: bool,
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
@@ -112,7 +118,9 @@ pub(crate) struct Reader<R> {
 impl Reader<Source> {
     /// Reads the checksum of the batch before the first one to read. Blocks.
     pub(super) fn read_previous_checksum(&mut self) -> Result<(), FetchError> {
-        // An offset above the end must fail now, or the log could grow past it unchecked.
+        // An offset above the high watermark has no previous batch, and must fail now. If the log
+        // grew past it before the first read, the client would get records without the checksum by
+        // which it detects a different log.
         self.refresh_bounds()?;
         self.previous_checksum = self.source.handle.checksum_before(self.next);
         Ok(())
@@ -241,7 +249,8 @@ impl<R: Readable> Reader<R> {
         self.batches.push(buffer);
     }
 
-    /// Whether anything was read or the partition's bounds changed during the fetch.
+    /// Whether the response must list this partition: batches were read, there is a previous
+    /// checksum to return, or the partition's bounds changed during the fetch.
     pub(super) fn has_something_to_report(&self) -> bool {
         !self.batches.is_empty()
             || self.previous_checksum.is_some()

@@ -70,8 +70,9 @@ impl Gate {
         warnings
     }
 
-    /// Rejects a JWT, and a browser token that a JWT created, if the node's settings use its prefix.
-    /// The settings may have been changed after the issuer was set.
+    /// Rejects a JWT, or a browser token that a JWT created, if the node's settings reserve the
+    /// issuer's name for other users. That is also checked when an issuer is set, but the settings
+    /// may have changed since.
     pub(super) fn check_not_reserved(&self, login: Login) -> Result<Login, Failure> {
         let prefix = login.principal.as_str().split('/').next().unwrap_or_default();
         if login.claims.is_some() && self.state.config.reserves(prefix) {

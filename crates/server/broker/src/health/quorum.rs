@@ -1,5 +1,5 @@
-//! The voters of a shard, the shards whose members cannot change because they have no majority, and
-//! whether this node is in a position to judge that.
+//! Checks of quorums: which nodes vote in a shard, which shards have lost their majority and so
+//! cannot change their members, and whether this node is itself cut off and cannot judge that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,7 +28,7 @@ pub enum Isolation {
     CutOff {
         /// This node.
         node: NodeId,
-        /// The voters that it lacks.
+        /// The voters of the metadata group with which it has no connection in both directions.
         missing: BTreeSet<NodeId>,
     },
 }
@@ -123,7 +123,8 @@ impl Broker {
             return Ok(());
         }
 
-        // A node usually loses its connections before it has applied its own removal.
+        // The peers usually disconnect a removed node before it has applied its own removal, so it
+        // can learn of the removal only from their rejections.
         if consensus.peers().iter().any(PeerStatus::reports_removal) {
             return Err(Isolation::Removed { node });
         }

@@ -15,13 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::Broker;
 
-/// Timeout of a report.
+/// How long the check waits for the nodes to send their [`Report`].
 const REPORT_WAIT: Duration = Duration::from_secs(2);
 
 /// The nodes of a set of voters, each with whether its replica keeps up with the leader.
 type Voters = Vec<(NodeId, bool)>;
 
-/// What a node knows first-hand. Nodes of different releases exchange it as JSON.
+/// A node's own account of its state, which the check collects from every node. Nodes of different
+/// releases exchange it as JSON.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Report {
     /// Whether it has caught up since its start, and is not shutting down.
@@ -49,11 +50,12 @@ enum Absence {
 /// What would happen if a node stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
-    /// Shards that need the node until other nodes are back.
+    /// Shards that would reject writes without the node, until the nodes in `absent` are back.
     needing: BTreeSet<ShardId>,
-    /// The nodes that those shards lack.
+    /// The other nodes on which the shards in `needing` cannot rely now, each with the reason.
     absent: BTreeSet<(NodeId, Absence)>,
-    /// Shards that always need all their replicas, so that waiting cannot help.
+    /// Shards whose writes need all their replicas. They do not prevent a stop, because waiting
+    /// would not help.
     without_spare: BTreeSet<ShardId>,
     /// Shards that reject writes even with the node.
     lost: BTreeSet<ShardId>,
@@ -84,7 +86,7 @@ impl Verdict {
         Some(format!("{shards} would have too few replicas to accept writes: {reasons}"))
     }
 
-    /// Whether the objection may be gone in a moment.
+    /// Whether a node in `absent` may recover within moments, so that the check is worth repeating.
     pub(crate) fn may_be_transient(&self) -> bool {
         self.absent.iter().any(|(_, absence)| {
             matches!(absence, Absence::Silent | Absence::Behind | Absence::Disconnected)
@@ -122,12 +124,14 @@ struct Reports {
     by_node: BTreeMap<NodeId, Report>,
     /// Nodes that seem to run but sent no report.
     silent: BTreeSet<NodeId>,
-    /// Nodes that may stop without asking again.
+    /// Nodes that are drained or being decommissioned. They may stop at any time without a further
+    /// check, so their replicas cannot be relied on.
     stopping: BTreeMap<NodeId, Absence>,
 }
 
 impl Reports {
-    /// A silent node is assumed to run all its replicas.
+    /// Whether `node` may be running its replica of `shard`. A node that is up but sent no report
+    /// is assumed to run all its replicas.
     fn may_run_replica(&self, node: NodeId, shard: ShardId) -> bool {
         self.silent.contains(&node)
             || self.by_node.get(&node).is_some_and(|report| report.running.contains(&shard))
@@ -212,7 +216,7 @@ impl Reports {
     }
 }
 
-/// Voters whose progress no leader has reported.
+/// Marks all `nodes` as keeping up. It is for voters whose progress no leader has reported.
 fn assumed_to_keep_up(nodes: Vec<NodeId>) -> Voters {
     nodes.into_iter().map(|node| (node, true)).collect()
 }
@@ -306,7 +310,7 @@ impl Broker {
                 voter_sets.push(assumed_to_keep_up(self.voters(image, shard)));
             }
 
-            // A move may complete before the node stops.
+            // A move may complete before the node stops, so its target nodes are checked too.
             if let Some(record) = image.shards.get(&shard)
                 && record.is_moving()
             {

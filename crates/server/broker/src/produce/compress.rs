@@ -14,13 +14,16 @@ use quipu_runtime::{Clock, LogLimiter};
 use quipu_types::TopicId;
 use quipu_types::record::{Codec, ValidatedBatch};
 
-/// A smaller batch gains too little.
+/// Minimum size in bytes of a batch that the leader compresses. A smaller batch gains too little.
 const BATCH_BYTES_MIN: usize = 4 << 10;
-/// After this many incompressible batches in a row, a topic's batches are only sampled.
+/// The number of incompressible batches in a row after which the leader tries to compress only a
+/// sample of a topic's batches.
 const MISSES_MAX: u64 = 8;
-/// One in this many batches is then tried, until one is compressible.
+/// After [`MISSES_MAX`] incompressible batches, one in this many batches of the topic is tried,
+/// until one is compressible.
 const SAMPLE_INTERVAL: u64 = 64;
-/// Bounds the memory that deleted topics take.
+/// Maximum number of topics that the [`Sampler`] tracks. It is not notified when a topic is
+/// deleted, so its entries would otherwise accumulate.
 const TOPICS_MAX: usize = 10_000;
 
 /// The result of an attempt to compress a batch.

@@ -12,7 +12,12 @@ use quipu_types::{Offset, PartitionId, ShardId};
 use super::ProduceError;
 use crate::Broker;
 
-/// The batch may be stored, and a retry finds the partition's new place or its repaired segment.
+/// The error for every case in which the stored batch cannot be compared: the partition was closed
+/// or moved, the read failed, or the blocking job was lost.
+///
+/// The leadership need not have changed. `LeadershipLost` is used for its meaning to clients: the
+/// batch may be stored, and they should retry. The retry finds the partition's new leader or its
+/// repaired segment.
 const UNKNOWN_OUTCOME: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
 
 /// A batch of an idempotent producer, kept until it is known whether it is a duplicate.

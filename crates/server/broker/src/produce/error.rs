@@ -16,7 +16,7 @@ pub enum ProduceError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
     Route(#[from] RouteError),
-    /// The topic is a store.
+    /// The topic is an event store, whose records are written by appends to its streams.
     #[error(transparent)]
     Store(#[from] StreamError),
     /// The topic is internal.
@@ -51,7 +51,7 @@ pub enum ProduceError {
     RecordTooLarge {
         /// Bytes of the batch.
         actual: usize,
-        /// What the topic allows.
+        /// The topic's maximum batch size, in bytes.
         limit: usize,
     },
     /// The batch is not one that a producer may send.

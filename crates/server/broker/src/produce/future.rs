@@ -39,7 +39,7 @@ struct Waiting {
     confirming: Option<Pending<Result<Appended, ProduceError>>>,
     metrics: Appending,
     is_expired: bool,
-    /// Adds the batch to the audit log when it is dropped.
+    /// A guard whose drop records the batch in the audit log. `None` if the audit log is off.
     audit: Option<Box<Publishing>>,
 }
 

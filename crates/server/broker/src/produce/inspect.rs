@@ -22,14 +22,17 @@ use super::compress::{self, Attempt};
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
 
-/// The largest decompressed batch that is inspected inline. This takes a fraction of a millisecond.
+/// Maximum decompressed bytes of a batch that is inspected inline, on the request's own task. That
+/// takes a fraction of a millisecond.
 const INLINE_BYTES: usize = 128 << 10;
-/// The amount of work after which the task yields. Each yield lets the shards propose what is already
-/// queued, so frequent yields cause more and smaller bundles.
+/// The cost of inline inspections, in bytes processed, after which the task yields. Each yield lets
+/// the shards propose what is already queued, so frequent yields cause more and smaller bundles.
 const YIELD_BYTES: usize = 1 << 20;
-/// A request may spend `INLINE_BYTES` inline, plus this multiple of its own size.
+/// A factor in a request's budget for inline inspections. The budget is `INLINE_BYTES` plus this
+/// multiple of the bytes that the request's batches have as sent.
 const INLINE_EXPANSION: usize = 4;
-/// The fixed cost of a batch, in bytes, for setting up its decoder.
+/// The minimum cost in bytes that a batch counts toward [`YIELD_BYTES`]. It stands for setting up
+/// the batch's decoder.
 const BATCH_COST: usize = 1 << 10;
 /// The cost of each byte of a batch that the leader checks, compresses and decompresses again. It is
 /// below `INLINE_EXPANSION`, so compression alone sends no batch to the blocking pool.
@@ -47,7 +50,8 @@ pub(super) struct Findings {
     pub(super) first_without_key: Option<i32>,
     /// The batch to store instead, if its `max_timestamp` was raised.
     pub(super) corrected: Option<ValidatedBatch>,
-    /// Whether the batch is for a store, and has only redriven records.
+    /// Whether the topic is an event store, and every record is a dead letter that is being
+    /// redriven.
     pub(super) is_redrive: bool,
     /// The result of compressing the batch, after any correction.
     compression: Option<Attempt>,

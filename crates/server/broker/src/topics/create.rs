@@ -25,7 +25,8 @@ pub struct CreateTopic {
     pub config: ConfigTexts,
     /// Validates the request without creating anything.
     pub is_validate_only: bool,
-    /// With `is_validate_only`, the naming rule to use instead of the cluster's. Empty means none.
+    /// For a dry run, the naming rule to check instead of the cluster's. `None` uses the cluster's
+    /// rule, and an empty text assumes that there is no rule.
     pub assumed_name_rule: Option<String>,
 }
 
@@ -102,7 +103,8 @@ impl Broker {
         // The rule may have just been changed through another node.
         self.node.confirm_for_reader(deadline).await;
         let image = self.image();
-        // Programs that create their topics at startup must still see that an older topic exists.
+        // A topic may be older than the rule that its name violates. Programs that create their
+        // topics at startup must still get `TopicExists` for it.
         if let Some(topic) = TopicName::new(name).ok().and_then(|name| image.topic(&name)) {
             let name = topic.name.clone();
             return Err(MetadataError::from(Refusal::TopicExists { name }).into());
@@ -126,7 +128,8 @@ impl Broker {
             _ => return Err(AdminError::Replication { given }),
         };
 
-        // The metadata group reads the policies, because this node's copy may be old.
+        // The policies are not applied here. The metadata group applies them, because this node's
+        // copy may be old.
         Ok(NewTopic {
             name: TopicName::new(&request.name)?,
             id: TopicId::new(uuid::Uuid::new_v4()),

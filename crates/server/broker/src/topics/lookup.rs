@@ -40,7 +40,8 @@ pub enum LookupError {
     MetadataUnavailable,
 }
 
-/// Rejects the name of an internal topic, which a lookup finds because it may be read.
+/// Rejects an invalid name, and the name of an internal topic. Call it before changing a topic: a
+/// lookup alone accepts internal topics, because clients may read them.
 pub(crate) fn check_changeable(name: &str) -> Result<(), LookupError> {
     TopicName::new(name)?;
     Ok(())

@@ -79,7 +79,8 @@ impl Broker {
         Ok(self.describe_record(&Arc::new(record)))
     }
 
-    /// Checks that both shards of each new move have a majority. A move can always be cancelled.
+    /// Checks that the source and the target shard of each new move have a majority. The
+    /// cancellation of a move is not checked, so that it is always possible.
     fn check_can_move(
         &self,
         image: &Image,

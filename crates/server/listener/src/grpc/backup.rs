@@ -13,7 +13,8 @@ use super::methods::Methods;
 use super::refusal::Refusal;
 use super::validate;
 
-/// The size of a response of `Read`, unless its first batch is larger.
+/// Maximum bytes of batches in a response of `Read`. The first batch is returned even if it is
+/// larger.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn register(methods: &mut Methods) {

@@ -42,14 +42,16 @@ pub(super) struct Call {
     pub(super) caller: Caller,
     /// From the request's `timeout_ms`, or else from the default timeout of its method.
     pub(super) deadline: Deadline,
-    /// Set for a long poll, and for a call that counts as a fetch.
+    /// The client's quota of fetch memory. Set only for a long poll, and for a call that counts as
+    /// a fetch.
     fetch_quota: Option<FetchQuota>,
     /// The memory of the response, once the handler has reserved it.
     reservation: Arc<OnceLock<FetchPermit>>,
 }
 
 impl Call {
-    /// The client's share of the memory for fetches.
+    /// The client's quota of fetch memory. A method that is neither a long poll nor counts as a
+    /// fetch has none, and gets a quota that only the node's total limits.
     pub(super) fn fetch_quota(&self) -> FetchQuota {
         self.fetch_quota.clone().unwrap_or_default()
     }
@@ -102,7 +104,7 @@ pub(super) struct PreparedCall {
     request_bytes: usize,
     timeout_ms: u32,
     handle: Box<dyn FnOnce(Call) -> BoxFuture<'static, Handled<Reply>> + Send>,
-    /// Responds to a failure that the handler did not return itself.
+    /// Builds the reply for a failure that arose outside the handler's result, such as a panic.
     fail: fn(Failure) -> Handled<Reply>,
 }
 

@@ -61,7 +61,8 @@ async fn describe(
 /// The digest of the executable. The rest of a description is useful without it, so a failure is
 /// only logged.
 async fn build_digest() -> Option<String> {
-    // Concurrent first requests wait here, and not on the threads that storage needs.
+    // The first computation reads the whole executable. Concurrent requests wait for it on this
+    // lock, so that they do not each occupy a blocking thread, which storage needs.
     static LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let guard = LOCK.lock().await;
     let job = quipu_runtime::run_blocking(move || {

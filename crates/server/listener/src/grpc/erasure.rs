@@ -45,7 +45,8 @@ fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
     let mut topics: Vec<_> = erasure.topics.values().map(|it| it.name.to_string()).collect();
     topics.sort();
 
-    // Each replica reports its own finding, so a partition counts with the largest of them.
+    // Every replica of a partition reports the records that it found. Take the maximum per
+    // partition, so that a record is not counted once per replica.
     let records = erasure
         .findings
         .chunk_by(|a, b| a.partition == b.partition)

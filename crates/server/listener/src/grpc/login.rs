@@ -93,7 +93,8 @@ where
                 Err(error) => return Ok(error_map::status(&error).into_http()),
             };
 
-            // A connection above the quota stays subject to the limits of new connections.
+            // Check the quota before `mark_valid`, so that the port keeps limiting a rejected
+            // connection as it limits one that has sent no valid request.
             if let Some(connection) = head.extensions.get::<ConnectionHandle>()
                 && let Err(throttled) = caller.count_connection(connection.attachment())
             {

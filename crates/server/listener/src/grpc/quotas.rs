@@ -16,8 +16,9 @@ use super::error_map;
 
 /// How long a call may wait for a quota.
 const CALL_WAIT: Duration = Duration::from_secs(1);
-/// How long the next request of a stream may wait for a quota. It is well below the time after which
-/// clients abandon a silent stream, so that they learn the reason.
+/// How long the next request of a stream may wait for a quota before the stream fails. It is well
+/// below the time after which clients abandon a silent stream, so that they receive the quota error
+/// instead of timing out.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
 
 /// Waits until the caller's quota admits a call whose request has `bytes`.

@@ -10,7 +10,8 @@ use super::call::{Call, Handled};
 use super::refusal::Refusal;
 use super::{groups, validate};
 
-/// The name of a backup is limited, because each topic stores it while it is being restored.
+/// Maximum length of a backup's name, in bytes. Each topic stores the name in the metadata while it
+/// is being restored.
 const BACKUP_NAME_BYTES_MAX: usize = 256;
 
 pub(super) async fn handle(

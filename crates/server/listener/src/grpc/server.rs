@@ -62,8 +62,9 @@ pub fn serve(
         .register_encoded_file_descriptor_set(quipu_proto::DESCRIPTORS)
         .build_v1()?;
 
-    // The port limits a new connection until it has sent a valid request. If logins are required,
-    // no headers suffice for that: `Authenticated` marks the request after the login.
+    // The port limits a new connection until it has sent a valid request. Without logins, every
+    // request counts as valid. If logins are required, `Authenticated` marks a request as valid
+    // only after it has checked the credential.
     let is_every_request_valid = !gate.requires_login();
     let router = builder()
         .layer(ConnectionLayer::with_headers(move |_headers| is_every_request_valid))

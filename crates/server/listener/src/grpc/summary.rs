@@ -1,4 +1,4 @@
-//! The figures of the partitions and groups that this node leads.
+//! Statistics of the partitions and groups that this node leads.
 
 use quipu_broker::summary::{GroupLoad, Rate, Selection, TopicLag, TopicLoad};
 use quipu_proto::v1;

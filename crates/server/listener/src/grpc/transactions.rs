@@ -122,7 +122,9 @@ async fn abort(
     Ok(v1::AbortTransactionResponse::default())
 }
 
-/// Requests name their transaction, so they are not tied to a connection.
+/// Parses the sender of a transactional request. `connection` is `None`, because a gRPC request has
+/// the number of its transaction. Only Kafka's requests, which lack that number, are tied to a
+/// connection.
 fn parse_sender(
     id: String,
     producer: Option<v1::TransactionalProducer>,

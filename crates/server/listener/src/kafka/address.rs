@@ -37,7 +37,8 @@ impl FromStr for Address {
         let Ok(port @ 1..) = port.parse::<u16>() else { return Err(syntax_error()) };
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
 
-        // A list of addresses is not a name, and resolvers read a number as an IP address.
+        // Reject commas, which indicate a list of addresses. Also reject a host that has only
+        // digits, because resolvers read it as an IP address.
         let is_name = host.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
             && !host.chars().all(|it| it.is_ascii_digit());
         if !is_name && host.parse::<IpAddr>().is_err() {

@@ -61,7 +61,8 @@ async fn alter_all(
     options: Options,
 ) -> Vec<AlterConfigsResourceResponse> {
     let deadline = call.default_deadline();
-    // Appending and subtracting start from the current value.
+    // Appending to a list and subtracting from it start from the setting's current value, so the
+    // image must be up to date.
     call.caller.refresh_metadata(deadline).await;
     let topics = look_up(call, &resources, deadline).await;
 

@@ -7,7 +7,8 @@ use quipu_kafka_wire::api::{
 
 /// The feature from which administration tools derive a cluster's release (KIP-778).
 const METADATA_VERSION: &str = "metadata.version";
-/// Its level in Kafka 3.9, the release whose API versions the port advertises.
+/// The level of [`METADATA_VERSION`] in Kafka 3.9, the release whose API versions the port
+/// advertises.
 const METADATA_VERSION_LEVEL: i16 = 21;
 
 /// The response, which is the same for every request.

@@ -105,7 +105,8 @@ impl<'a> Call<'a> {
         if error.code() != ErrorCode::Denied {
             return code;
         }
-        // Some APIs need permissions on more than one kind of resource.
+        // Kafka has one denial code per kind of resource, and some APIs need permissions on several
+        // kinds. Use the code of the denied resource, if the API may return it.
         denial_code(error).filter(|it| self.api.errors().contains(it)).unwrap_or(code)
     }
 

@@ -27,21 +27,22 @@ pub(crate) enum Closed {
     Decode(#[from] DecodeError),
     #[error("the {} request has {actual} entries, but the limit is {limit}", api.name())]
     TooManyEntries { api: ApiKey, actual: usize, limit: usize },
-    /// Closing is the only way to make such a producer refresh its metadata.
+    /// A Produce request with `acks=0` failed. It gets no response, so closing the connection is
+    /// the only way to make the producer refresh its metadata.
     #[error("a Produce request with acks=0 failed with {code:?}: {message}")]
     Unacknowledged { code: KafkaError, message: String },
-    /// The gate has logged the reason.
+    /// Authentication failed. The gate has logged the reason.
     #[error("the client did not log in")]
     LoginFailed,
     #[error("the client {0}")]
     SaslViolation(&'static str),
     #[error("the token or certificate has expired or was revoked, or its user is disabled")]
     CredentialEnded,
-    /// The protocol has no error code for a quota.
+    /// The caller exceeded a quota, for which the protocol has no error code.
     #[error(transparent)]
     Throttled(#[from] Throttled),
-    /// A client keeps requesting metadata from a node to which it is connected. Closing the
-    /// connection makes it ask another node.
+    /// This node is cut off from the majority. A client keeps requesting metadata from a node to
+    /// which it is connected. Closing the connection makes it ask another node.
     #[error("this node cannot reach a majority: the client should ask another")]
     Isolated,
     #[error("the handler of a {} request panicked", .0.name())]

@@ -29,7 +29,7 @@ pub(super) enum Source {
 /// What a topic setting of Kafka means in Quipu.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
-    /// It is this setting.
+    /// It corresponds to this setting of Quipu.
     Setting(ConfigKey),
     /// It enables a feature that Quipu lacks, so only `false` is accepted.
     Disabled,
@@ -266,7 +266,8 @@ pub(super) fn with_kafka_names(mut message: String) -> String {
     for &(kafka_name, _, meaning) in TOPIC_SETTINGS {
         let Meaning::Setting(key) = meaning else { continue };
         message = if key == ConfigKey::Compression {
-            // This name is an ordinary word, and a part of other names.
+            // `compression` is also an ordinary word and a part of other names, so it is replaced
+            // only where a value follows.
             message.replace("compression = ", "compression.type = ")
         } else {
             message.replace(key.name(), kafka_name)
@@ -324,7 +325,8 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::EventTypes => Ok(value.to_owned()),
         ConfigKey::Compression => match value {
             "lz4" | "zstd" => Ok(value.to_owned()),
-            // Another codec in place of gzip or Snappy might be one that the consumers lack.
+            // The leader does not compress with gzip or Snappy. It does not substitute another
+            // codec, because the consumers might not support that one.
             _ => Ok(Setting::Compression(None).value()),
         },
         ConfigKey::TimestampType => match value {
@@ -338,7 +340,7 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
             Ok(number()?.min(replication.into()).max(majority.into()).to_string())
         }
         ConfigKey::RetentionTime | ConfigKey::RetentionBytes if is_unlimited(key, number()?) => {
-            // Both settings write "unlimited" in the same way.
+            // `RetentionBytes` has the same text for "unlimited" as `RetentionTime`.
             Ok(Setting::RetentionTime(None).value())
         }
         ConfigKey::RetentionBytes | ConfigKey::MaxBatchBytes | ConfigKey::SegmentBytes => {

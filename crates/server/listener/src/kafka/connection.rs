@@ -26,8 +26,9 @@ use crate::metrics;
 
 /// How long in-flight requests may take to complete once the node is stopping.
 const STOP_WAIT: Duration = Duration::from_secs(2);
-/// The number of slots of a connection. A Produce request takes at least one until its response has
-/// been written, and any other request takes all.
+/// The number of slots with which a connection limits its in-flight requests. A Produce request
+/// takes at least one until its response has been written. Any other request takes all, and
+/// therefore runs alone.
 pub(super) const IN_FLIGHT_MAX: u32 = 64;
 /// A Produce request takes one more slot for each multiple of this number of batches, which bounds
 /// the memory of the responses.
@@ -107,7 +108,8 @@ async fn exchange(
     };
     tokio::select! {
         closed = serving => closed,
-        // A client would wait for its timeout before it sends a pending batch to the new leader.
+        // Close the connection when this node is cut off. The client would otherwise wait for its
+        // timeout before it sends a pending batch to the new leader.
         () = env.gate.broker().next_isolation() => Closed::Isolated,
     }
 }
@@ -177,7 +179,8 @@ impl<'a> Reader<'a, '_, '_> {
             return Ok(QueuedReply { reply, _slots: slots, _memory: None });
         }
 
-        // These requests can wait for minutes. The group coordinator has its own memory budget.
+        // JoinGroup and SyncGroup can wait for minutes, so they release their request memory first.
+        // The group coordinator has its own memory budget for them.
         let awaits_group = matches!(header.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
         if awaits_group {
             drop(memory.take());
@@ -197,7 +200,8 @@ impl<'a> Reader<'a, '_, '_> {
         Ok(QueuedReply { reply, _slots: slots, _memory: memory })
     }
 
-    /// Success is an empty frame. This form of the login has no way to report a failure.
+    /// Handles the raw SASL message that follows version 0 of SaslHandshake. The response to a
+    /// successful login is an empty frame. A failure has no response, and closes the connection.
     async fn log_in_without_header(&mut self) -> Result<QueuedReply<'a>, Closed> {
         let message = frame::sasl_message(&mut self.socket).await?;
         self.session.login.log_in_with_sasl(&message).await.map_err(|_| Closed::LoginFailed)?;
@@ -206,8 +210,8 @@ impl<'a> Reader<'a, '_, '_> {
         Ok(QueuedReply { reply, _slots: self.acquire_slots(IN_FLIGHT_MAX).await, _memory: None })
     }
 
-    /// Until this call, the port limits the lifetime of the connection and the bytes that it reads.
-    /// From this call on, the connection counts toward its caller's quota.
+    /// Counts the connection toward its caller's quota. Once the client is trusted, also lifts the
+    /// port's limits on the lifetime of a new connection and on the bytes that it may send.
     fn lift_limits(&self) -> Result<(), Closed> {
         self.session.login.caller().count_connection(self.handle.attachment())?;
         if self.session.login.is_trusted() {
@@ -250,7 +254,7 @@ async fn write_responses(
     Ok(())
 }
 
-/// Resolves when a value changes, if there is one. Cancel-safe.
+/// Resolves when the watch changes, and never for `None`. Cancel-safe.
 async fn changed(value: Option<&mut watch::Receiver<()>>) {
     match value {
         // An error means that the broker has stopped, which ends the wait as a change does.

@@ -31,7 +31,8 @@ pub(super) async fn handle(
         .collect();
 
     let deadline = call.default_deadline();
-    // A tool that writes back outdated values would undo a change made through another node.
+    // Refresh the image first. A tool that reads outdated values and writes them back would undo a
+    // change that was made through another node.
     if !names.is_empty() {
         call.caller.refresh_metadata(deadline).await;
     }

@@ -37,13 +37,15 @@ pub(super) struct Session<'a> {
     pub(super) login: Login<'a>,
     /// Created by the first Fetch request.
     fetch_quota: Option<FetchQuota>,
-    /// Whether the client is Java's, whose fetches have the leader epoch of its metadata.
+    /// Whether the client's fetches always have the leader epoch from its metadata, if it knows
+    /// one. This is set only for the Java client.
     sends_epochs: bool,
     is_librdkafka: bool,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
-    /// Set for a client to which Metadata lists absent nodes at this node's address. It changes
-    /// when such a node returns, and the connection then closes so that the client asks again.
+    /// Set for a client to which Metadata lists absent nodes at this node's address. The watch
+    /// changes when an absent node returns. The connection then closes, so that the client requests
+    /// metadata again.
     pub(super) stand_ins_ended: Option<watch::Receiver<()>>,
 }
 
@@ -149,8 +151,8 @@ impl<'a> Session<'a> {
         let caller = self.login.caller().clone();
         let started_at = caller.clock().monotonic();
 
-        // These requests prove that clients can reach the advertised address. Other requests may
-        // arrive through a bootstrap address.
+        // Clients send Produce and Fetch to the address in their metadata, which proves that the
+        // advertised address works. Other requests may arrive through a bootstrap address.
         if matches!(header.api, ApiKey::Produce | ApiKey::Fetch) {
             env.gate.broker().advertised().confirm(env.config.listener, |_| true);
         }
@@ -297,8 +299,8 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Applies the gRPC port's limit to the lists in which every entry costs a write, a lock or a
-/// message. Other lists are bounded only by the size of the frame.
+/// Limits the number of entries in a request, as the gRPC port does, if every entry costs a write,
+/// a lock or a message. Other lists are bounded only by the size of the frame.
 fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
     let actual = match request {
         Request::Produce(request) => produce::count_batches(request),

@@ -13,12 +13,15 @@ pub(super) fn kafka_error(
     code: ErrorCode,
     effect: Effect,
 ) -> KafkaError {
-    // Producers treat most retriable codes as proof that the batch was not stored.
+    // The batch may be stored. Producers treat most retriable codes as proof that it is not, but
+    // `RequestTimedOut` leaves the outcome open.
     if api == ApiKey::Produce && effect == Effect::Unknown && code != ErrorCode::DuplicateSequence {
         return KafkaError::RequestTimedOut;
     }
 
-    // After any other code, a client could report a commit as failed although it has happened.
+    // A transactional request with an unknown outcome gets `NotCoordinator`, so that the client
+    // repeats it. After another code, the client could report a commit as failed although it has
+    // happened.
     let is_transactional = matches!(
         api,
         ApiKey::InitProducerId
@@ -42,7 +45,8 @@ pub(super) fn kafka_error(
 fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaError] {
     use {ErrorCode as E, KafkaError as K};
 
-    // Clients that use older versions do not know these three codes (KIP-516, KIP-112, KIP-588).
+    // Clients that use older versions do not know `UnknownTopicId` (KIP-516), `KafkaStorageError`
+    // (KIP-112) or `ProducerFenced` (KIP-588).
     let has_topic_ids = api != ApiKey::Fetch || version >= 13;
     let has_storage_error = matches!(
         (api, version),
@@ -119,8 +123,10 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidAcks => &[K::InvalidRequiredAcks],
         E::CorruptBatch | E::KeyRequired | E::InvalidRecord => &[K::InvalidRecord],
         E::UnsupportedCodec => &[K::UnsupportedCompressionType],
-        // Clients take `DuplicateSequenceNumber` as an acknowledgement, but the records could not be
-        // compared. A Kafka client has at most five batches in flight, which are always remembered.
+        // `DuplicateSequence` means that the batch is too old to be compared with the stored one.
+        // It must not become `DuplicateSequenceNumber`, which clients take as an acknowledgement. A
+        // real retry is never that old: a Kafka client has at most five batches in flight, and the
+        // partition remembers those.
         E::OutOfOrderSequence | E::DuplicateSequence => &[K::OutOfOrderSequenceNumber],
         E::UnknownProducer => &[K::UnknownProducerId, K::InvalidProducerIdMapping],
         E::ProducerFenced if has_producer_fenced => &[K::ProducerFenced, K::InvalidProducerEpoch],

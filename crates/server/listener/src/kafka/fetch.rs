@@ -29,7 +29,9 @@ const TOPIC_ID_VERSION: i16 = 13;
 /// The session epochs of a request that uses no fetch session, and of one that asks for a new one.
 const NO_SESSION: i32 = -1;
 const NEW_SESSION: i32 = 0;
-/// The decompressed size of compacted batches after which a response rewrites no more of them.
+/// The budget of one response for rewriting compacted batches without their gaps, in decompressed
+/// bytes. Once it is spent, a partition's batches end before the next one with gaps, and the client
+/// fetches the rest later.
 const REWRITTEN_BYTES_MAX: usize = 16 << 20;
 
 /// Limits the number of responses that are rewritten at a time, and thereby their memory and their
@@ -79,7 +81,8 @@ pub(super) async fn handle(
     };
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
 
-    // Without an error, a consumer would keep waiting here while a new leader has records.
+    // On an isolated node, an empty result becomes an error. The consumer would otherwise keep
+    // waiting here while a new leader has records.
     let is_isolated = call.caller.broker().is_isolated();
     let stored_results = partitions.into_iter().map(|partition| match partition.result {
         Ok(fetched) if is_isolated && fetched.batches.is_empty() => {
@@ -121,7 +124,8 @@ fn apply_lineage(
     sends_epochs: bool,
     result: Batches,
 ) -> Batches {
-    // After `OffsetOutOfRange`, a consumer would continue at the end.
+    // Fencing also replaces `OffsetOutOfRange`, after which a consumer could reset its position to
+    // the end instead of returning to the backup point.
     let moves_consumer = matches!(result, Ok(_) | Err(KafkaError::OffsetOutOfRange));
     if moves_consumer && epochs::is_fenced(lineage, partition, sends_epochs) {
         return Err(call.record_code(ErrorCode::FencedEpoch));

@@ -29,7 +29,8 @@ pub(super) const IDLE_WAIT: Duration = Duration::from_secs(600);
 pub(super) const FRAME_WAIT: Duration = Duration::from_secs(30);
 /// The number of bytes of a frame that are read before memory is reserved.
 const START_BYTES_MAX: usize = 64 << 10;
-/// The large frames of one IP address may hold one part in this many of the request memory.
+/// The divisor for the quota of one IP address: its large frames may hold the node's request memory
+/// divided by this number.
 const ADDRESS_PARTS: usize = 4;
 
 /// The quota of each IP address that has a connection.

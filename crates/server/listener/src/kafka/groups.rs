@@ -24,7 +24,8 @@ pub(super) use offsets::{
 #[expect(clippy::wildcard_enum_match_arm, reason = "`error_map` covers all other errors")]
 pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
     let specific_code = match error {
-        // These two are ordinary steps of a rebalance, and do not count as failed requests.
+        // `MemberIdRequired` and `RebalanceInProgress` are ordinary steps of a rebalance, and do
+        // not count as failed requests.
         GroupError::Classic(Rejection::MemberIdRequired { .. }) => {
             return KafkaError::MemberIdRequired;
         }
@@ -40,7 +41,7 @@ pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
         _ => None,
     };
 
-    // Most group responses have no field for the message.
+    // Most group responses have no field for the error's message, so it is logged.
     tracing::debug!(api = call.api.name(), client = call.client_id, %error, "rejected a request");
     let general_code = call.record_error(error);
     specific_code.unwrap_or(general_code)

@@ -11,8 +11,8 @@ use super::transactions;
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;
 
-/// Without a transactional id, a producer that names its previous id also gets a new one, as in
-/// Kafka.
+/// Handles InitProducerId. As in Kafka, a producer without a transactional id always gets a new
+/// producer id, even if it names its previous one.
 pub(super) async fn handle(
     call: &Call<'_>,
     request: InitProducerIdRequest,

@@ -16,7 +16,8 @@ use quipu_types::{OperationError, Retry};
 use super::closed::Closed;
 use super::sasl::{Mechanism, Message};
 
-/// Clients set timers from a session's lifetime, so it is limited to what fits in 32 bits: 24 days.
+/// The longest session lifetime that a response reports, in milliseconds: about 24 days. Clients
+/// set timers from it, so it must fit in 32 bits.
 const SESSION_LIFETIME_MS_MAX: i32 = i32::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +25,11 @@ enum Step {
     New,
     /// The client has chosen the mechanism, and must send SaslAuthenticate.
     Chosen(Mechanism),
-    /// The same after version 0 of SaslHandshake: the next frame has no header.
+    /// The client has chosen the mechanism with version 0 of SaslHandshake. Its next frame is the
+    /// raw SASL message, without a request header.
     ChosenWithoutHeader(Mechanism),
-    /// Without a mechanism, the client has logged in with its certificate or anonymously.
+    /// The client has logged in with this SASL mechanism. `None` means that it used no SASL, but
+    /// its certificate or no credential.
     LoggedIn(Option<Mechanism>),
 }
 
@@ -170,7 +173,8 @@ impl<'a> Login<'a> {
         Ok(Message { user: Some(first_user.to_owned()), token: message.token })
     }
 
-    /// `sasl` is the client's message or why it is malformed, and `None` for a login without SASL.
+    /// Authenticates the client at the gate. `sasl` is the client's message or why it is malformed,
+    /// and `None` for a login without SASL.
     async fn log_in(
         &mut self,
         mechanism: Option<Mechanism>,
@@ -191,7 +195,8 @@ impl<'a> Login<'a> {
     }
 }
 
-/// 0 means that the session never ends, so a token that has just expired gets 1 (KAFKA-13848).
+/// The session lifetime to report, in milliseconds. On the wire, 0 means that the session never
+/// ends, so a token that has just expired gets 1 (KAFKA-13848).
 fn session_lifetime_ms(expires_in: Option<Duration>) -> i64 {
     let Some(expires_in) = expires_in else { return 0 };
     let lifetime_ms = i32::try_from(expires_in.as_millis()).unwrap_or(SESSION_LIFETIME_MS_MAX);

@@ -117,7 +117,8 @@ async fn transfer(
     })
 }
 
-/// Version 0 has no code for the whole request, so each partition repeats it.
+/// The response to an ElectLeaders request that failed as a whole. Version 0 has no error code for
+/// the whole request, so each partition repeats the error.
 fn error_response(requested: Option<PartitionsByTopic>, failure: &Failure) -> ElectLeadersResponse {
     let topics = requested.into_iter().flatten().map(|(topic, indexes)| {
         let results = indexes.into_iter().map(|index| encode_result(index, Some(failure)));

@@ -26,7 +26,9 @@ const BATCH_VERSION: i16 = 3;
 /// A request whose valid batches are in their shards' queues.
 pub(super) struct Submitted {
     acks: Acks,
-    /// The response of a valid batch has no error, and is a placeholder for its result.
+    /// One response per batch, by topic. A rejected batch already has its error. A valid batch has
+    /// a placeholder with `KafkaError::None`, which `finish` replaces with the result of its
+    /// append.
     responses: Vec<TopicProduceResponse>,
     /// For each batch of the request, its place in the sequence of an idempotent producer.
     sequences: Vec<Option<(Stream, Sequence)>>,
@@ -208,7 +210,8 @@ fn error_response(call: &Call<'_>, index: i32, error: &ProduceError) -> Partitio
     } else if response.error_code == KafkaError::NotEnoughReplicas
         && call.caller.broker().is_isolated()
     {
-        // Only after this code do clients look for a new leader.
+        // The other nodes may have elected a new leader, which clients look up after
+        // `NotLeaderOrFollower`, but not after `NotEnoughReplicas`.
         response.error_code = KafkaError::NotLeaderOrFollower;
     } else if response.error_code == KafkaError::UnknownProducerId {
         // Without a log start, the Java client resends the batch unchanged until it times out. With

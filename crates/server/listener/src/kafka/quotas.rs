@@ -76,7 +76,8 @@ pub(super) async fn admit(
     }
 
     if usage != Usage::Fetch {
-        // With `acks=0`, the client does not resend what a closed connection drops.
+        // A timeout would close the connection. With `acks=0`, the client does not resend the
+        // batches that this drops, so those requests wait without a limit.
         let timeout = if frame.is_unacknowledged() { Duration::MAX } else { MUTE_MAX };
         caller.throttle(usage, timeout).await?;
         return Ok(None);

@@ -11,7 +11,7 @@ pub(super) enum Mechanism {
 
 /// The client's message. It has no `Debug`, because it contains a token.
 pub(super) struct Message<'a> {
-    /// The user whose token it must be.
+    /// The user name in the message, if any. The token must belong to that user.
     pub(super) user: Option<String>,
     pub(super) token: &'a str,
 }

@@ -93,7 +93,8 @@ fn new_topic(
     let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX))
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
 
-    // A topic without a factor of its own gets more replicas when a small cluster grows.
+    // Do not store the default factor as the topic's own. A topic that inherits its factor gets
+    // more replicas when a small cluster grows.
     let replication =
         if requested.replication == DEFAULT_COUNT { INHERITED_REPLICATION } else { replication };
     Ok(CreateTopic {

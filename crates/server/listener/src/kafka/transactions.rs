@@ -134,7 +134,8 @@ pub(super) async fn add_offsets(
     AddOffsetsToTxnResponse { error_code, ..Default::default() }
 }
 
-/// Unlike the other requests, this one is sent to the coordinator of the group.
+/// Handles TxnOffsetCommit. Clients send it to the coordinator of the group, and all other requests
+/// of a transaction to the coordinator of the transactional id.
 pub(super) async fn stage_offsets(
     call: &Call<'_>,
     mut request: TxnOffsetCommitRequest,
@@ -170,8 +171,9 @@ fn sender(id: String, producer: i64, epoch: i16, connection: ConnectionId) -> Se
     Sender { id, producer, epoch, connection: Some(connection) }
 }
 
-/// The wire code of an error of the transactional id `id`. An id and a group need the same action,
-/// so only the name shows which of them was denied.
+/// The wire code of an error of the transactional id `id`. Kafka has different codes for a denied
+/// id and a denied group. Both need the action `join`, so only the name in the denied permission
+/// tells them apart.
 pub(super) fn error_code(call: &Call<'_>, id: &str, error: &GroupError) -> KafkaError {
     let general_code = groups::error_code(call, error);
     let denial_of_id =

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use quipu_audit::{Kind, Outcome, Record};
 
-/// Above this many new failures in a second, only a count is kept.
+/// Maximum number of distinct failures per second that get their own audit record. Further ones are
+/// only counted.
 const PER_SECOND_MAX: usize = 100;
-/// Above this many different failures of one caller in an interval, only a count is kept. One
-/// caller therefore cannot hide the failures of others for long.
+/// Maximum number of distinct failures of one caller that get their own audit record in one
+/// `audit.interval`. Further ones are only counted, so that one caller cannot use up the limits
+/// that all callers share.
 const PER_CALLER_MAX: usize = 50;
-/// The number of different failures in an interval.
+/// Maximum number of distinct failures, of all callers, that get their own audit record in one
+/// `audit.interval`.
 const ENTRIES_MAX: usize = 6_000;
 const COUNT_ONLY: &str = "further failures, of which only the number was kept";
 
@@ -36,7 +39,8 @@ struct CallerKey {
 /// The failures of the current interval.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// `count` is the number of occurrences that are not recorded yet.
+    /// One record per distinct failure. Its `count` is the number of occurrences that are not in
+    /// the audit log yet.
     entries: HashMap<FailureKey, Record>,
     entries_by_caller: HashMap<CallerKey, usize>,
     /// The second of the monotonic clock that `entries_in_second` counts.
@@ -45,7 +49,8 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Returns the record if it is the first of its kind, and must be stored now.
+    /// Adds a failure. Returns its record if that must be stored now, or `None` if the failure was
+    /// only counted, because it is a repetition or exceeds a limit.
     pub(super) fn add(&mut self, record: Record, now: Duration) -> Option<Record> {
         let key = key_of(&record);
         if let Some(entry) = self.entries.get_mut(&key) {

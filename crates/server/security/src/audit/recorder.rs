@@ -22,28 +22,34 @@ use super::spool::{Spool, Status};
 use super::traffic::{Events, Traffic};
 use crate::metrics;
 
-/// The number of records that may wait for the disk.
+/// Maximum number of audit records that wait in memory to be written to the local file. Further
+/// records are lost, and counted.
 const QUEUE_MAX: usize = 10_000;
-/// A login is recorded once in this time, because every gRPC call presents its credential again.
+/// The period in which repeated logins of one caller get a single audit record. Every gRPC call
+/// presents its credential again, and would otherwise be recorded as a login.
 const LOGIN_PERIOD: Duration = Duration::from_secs(3_600);
-/// If more callers log in within one period, some are recorded more than once.
+/// Maximum number of callers whose recent login is remembered. At this limit all are forgotten, so
+/// their next logins are recorded again.
 const LOGINS_MAX: usize = 50_000;
-/// The number of claimed addresses, and of JWTs, that get their own records for one
-/// login in a period. A caller can have any number of them.
+/// Maximum number of claimed addresses, and separately of certificates or JWTs, for which one
+/// caller gets further login records within a [`LOGIN_PERIOD`]. A caller can present any number of
+/// them, and could otherwise fill the log.
 const LOGIN_VARIANTS_MAX: usize = 32;
-/// A shorter stall, such as an election, is not reported.
+/// How long the topic `__audit` must have accepted no records before the node warns. A shorter
+/// stall, as during an election, is normal.
 pub(super) const STALL_WARNING: Duration = Duration::from_secs(30);
 
-/// The `audit.*` settings of a node that records.
+/// The `audit.*` settings of a node whose audit log is on.
 #[derive(Clone, Debug)]
 pub struct AuditConfig {
     /// The directory of the local file.
     pub dir: PathBuf,
-    /// How many bytes of records may wait in that file.
+    /// Maximum bytes of records that wait in the local file until the topic `__audit` stores them.
     pub file_bytes: usize,
-    /// What happens when that many wait.
+    /// What the node does once `file_bytes` is reached.
     pub when_full: WhenFull,
-    /// How often offset ranges and repeated failures are recorded, and the head is reported.
+    /// Interval at which accumulated offset ranges and repeated failures are recorded, and the head
+    /// of the node's hash chain is reported to the metadata group.
     pub interval: Duration,
 }
 
@@ -56,7 +62,7 @@ pub enum WhenFull {
     Refuse,
 }
 
-/// A caller as records name it.
+/// The identity of a caller in audit records.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Actor {
     /// Its name.
@@ -84,7 +90,7 @@ struct RecentLogin {
     used_at: Duration,
     /// The claimed addresses of the records since `recorded_at`.
     claimed_addresses: Vec<Option<IpAddr>>,
-    /// The hashes of the certificates or JWTs that those records name.
+    /// The hashes of the certificates or JWTs that were recorded since `recorded_at`.
     identities: Vec<u64>,
 }
 
@@ -103,10 +109,10 @@ struct Queue {
     lost_records: u64,
 }
 
-/// A time during which the topic accepts no records.
+/// A period during which the topic `__audit` accepts no records.
 #[derive(Clone)]
 pub(super) struct Stall {
-    /// On the monotonic clock.
+    /// When the stall began, on the monotonic clock.
     pub(super) since: Duration,
     pub(super) why: String,
 }
@@ -218,8 +224,9 @@ impl Recorder {
         Ok(())
     }
 
-    /// With `refuse`, stores that an administrative call starts, and rejects the call if that fails.
-    /// A crash or a full disk can then lose the call's outcome, but not the call. Cancel-safe.
+    /// With `audit.when-full = refuse`, flushes a record that an administrative call starts, and
+    /// rejects the call if that fails. After a crash or with a full disk, the log may then lack the
+    /// call's outcome, but it shows that the call was made. Cancel-safe.
     pub async fn announce(self: &Arc<Self>, act: &Record) -> Result<(), AccessError> {
         if self.config.when_full != WhenFull::Refuse {
             return Ok(());
@@ -266,6 +273,7 @@ impl Recorder {
         if let Some(login) = logins.get_mut(actor) {
             login.used_at = now;
             if self.admit().is_err() {
+                // The file is full. A known caller is admitted without a new record.
                 needs_record = false;
             } else if now.saturating_sub(login.recorded_at) >= LOGIN_PERIOD {
                 *login = new_period();
@@ -330,7 +338,8 @@ impl Recorder {
     }
 
     fn add_events(&self, key: TrafficKey, events: Events) {
-        // A node's canary would add records in every interval.
+        // The traffic of nodes is not recorded. Their canaries publish and read continuously, and
+        // would add audit records in every interval.
         if key.actor.principal.is_node() {
             return;
         }

@@ -1,5 +1,5 @@
-//! The file in which records wait until they are in the topic: `docs/formats/audit-spool.md`.
-//! All calls block.
+//! The *spool*: the local file in which audit records wait until they are *shipped*, that is,
+//! stored in the topic `__audit`. See `docs/formats/audit-spool.md`. All calls block.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,15 +16,17 @@ use crate::metrics;
 const RECORDS: &str = "records.jsonl";
 const SHIPPED: &str = "shipped.json";
 const DAMAGED: &str = "damaged.jsonl";
-/// A batch has at most this many bytes of lines, which is below a topic's default limit.
+/// Maximum bytes of lines that are shipped in one batch. It is below a topic's default limit on the
+/// size of a batch.
 const BATCH_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
-/// The file is rewritten only if that removes at least its limit divided by this number.
+/// Shipped lines are removed by rewriting the file. To keep rewrites rare, each must remove at
+/// least `Limit::bytes` divided by this number.
 const REWRITE_DIVISOR: usize = 16;
 
-/// How many bytes may wait, and which records may exceed that.
+/// The size limit of the spool, and which records may exceed it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
-    /// The limit for the records that are not yet in the topic.
+    /// Maximum bytes of records that are not yet in the topic.
     pub(super) bytes: usize,
     /// Whether logins and administrative calls are stored beyond the limit. New ones are then
     /// rejected while the file is full, so only the calls in progress exceed the limit.
@@ -50,7 +52,8 @@ pub(super) struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn DiskFile>,
-    /// Holds the head of the last line that is in the topic.
+    /// A second file, which identifies the last shipped line, so that a restart need not ship the
+    /// earlier lines again.
     marker: Box<dyn DiskFile>,
     limit: Limit,
     chain: Chain,
@@ -61,7 +64,7 @@ pub(super) struct Spool {
     /// The bytes that were removed from the start of the file since it was opened.
     removed_bytes: usize,
     heads: BTreeMap<ChainId, Head>,
-    /// Lost records that no record counts yet.
+    /// The number of lost records that no record of the kind `lost` has reported yet.
     lost_records: u64,
     /// Whether the file has a record that says that records are being lost.
     is_loss_recorded: bool,
@@ -80,7 +83,8 @@ struct IntactPrefix {
 }
 
 impl IntactPrefix {
-    /// `reported` are heads that are in the topic.
+    /// Finds the intact prefix of a file's `contents`. `reported` identifies records that are known
+    /// to be in the topic; all lines up to one of them count as shipped.
     fn scan(contents: &[u8], reported: &[Head]) -> Self {
         let mut prefix = Self::default();
         for text in contents.split_inclusive(|byte| *byte == b'\n') {
@@ -124,7 +128,8 @@ impl Spool {
         let path = dir.join(RECORDS);
         let file = open_or_create(&*disk, &path)?;
         let marker = open_or_create(&*disk, &dir.join(SHIPPED))?;
-        // The marker may be empty or torn. Without it, records are only sent twice.
+        // The marker may be empty or torn. Ignoring it is safe: at worst, records are shipped
+        // twice.
         if let Ok(head) = serde_json::from_slice::<Head>(&read_all(&*marker)?) {
             reported.push(head);
         }
@@ -132,7 +137,8 @@ impl Spool {
         let contents = read_all(&*file)?;
         let intact = IntactPrefix::scan(&contents, &reported);
         let end = intact.bytes;
-        // A rest without a line end is a torn write. A complete line in the rest is damage.
+        // If the bytes after the intact prefix have no line end, they are a torn write. If they
+        // contain a complete line, the file is damaged.
         let rest = &contents[end..];
         let problem = if rest.contains(&b'\n') {
             write_atomic(&*disk, &dir.join(DAMAGED), rest)?;
@@ -143,7 +149,8 @@ impl Spool {
             None
         };
 
-        // The last process may have exited between a write and its flush.
+        // Remove the invalid rest, and flush what remains: the previous process may have exited
+        // between a write and its flush, and only flushed records may be shipped.
         file.set_len(to_u64(end))?;
         file.sync_data()?;
         disk.sync_dir(dir)?;
@@ -283,7 +290,7 @@ impl Spool {
         let heads: Vec<Head> =
             lines.iter().filter_map(|line| Some(Line::parse(line).ok()?.head())).collect();
         if let Some(head) = heads.last() {
-            // Without the marker, records are only sent twice.
+            // A failure is safe to ignore: with an old marker, a restart ships records twice.
             drop(self.write_marker(head));
         }
         self.heads.extend(heads.into_iter().map(|head| (head.chain, head)));
@@ -316,7 +323,8 @@ impl Spool {
                 self.removed_bytes += obsolete_bytes;
                 Ok(())
             }
-            // The old file is still in place, as on a full disk.
+            // The rewrite failed, for example on a full disk, but the old file is still in place
+            // and remains usable.
             Err(_) if self.file.len()? >= to_u64(self.flushed_bytes) => Ok(()),
             Err(error) => Err(error),
         }

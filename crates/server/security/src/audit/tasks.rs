@@ -16,7 +16,8 @@ use super::spool::{Limit, Spool};
 use super::topic::Appender;
 use crate::metrics;
 
-/// Records that no caller waits for share one flush in this time.
+/// The pause between background flushes of the audit file. The records that are queued in this time
+/// share one flush, unless a caller flushes them earlier.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 /// The first pause after a failed append. It doubles up to `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -31,7 +32,7 @@ pub struct AuditDescription {
     pub heads: Vec<Head>,
     /// The nodes that did not complete a requested flush.
     pub unflushed: Vec<NodeId>,
-    /// Whether this node records.
+    /// Whether this node's audit log is on.
     pub is_enabled: bool,
 }
 
@@ -42,7 +43,8 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Serves requests to flush, which a node receives even if it does not record.
+    /// Creates the log, and registers the handler of `AUDIT_FLUSH`. Other nodes send that call even
+    /// if this node's audit log is off.
     #[must_use]
     pub fn new(node: &Arc<Node>) -> Arc<Self> {
         let log = Arc::new(Self { node: Arc::clone(node), recorder: OnceLock::new() });

@@ -17,12 +17,13 @@ use crate::producer_id;
 
 const PARTITIONS: usize = 12;
 const RETENTION_MS: u64 = 400 * 24 * 3_600_000;
-/// Timeout of one attempt.
+/// Timeout of one attempt to append a batch to the topic `__audit`.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 /// The first field of the response to `AUDIT_APPEND` if the batch is stored. Otherwise it is an
 /// error code, and the message follows.
 const STORED: u32 = 0;
-/// A new producer takes over at this sequence number, long before the number wraps.
+/// The sequence number at which the appender switches to a new producer id, long before the number
+/// would wrap.
 const SEQUENCE_MAX: i32 = i32::MAX / 2;
 /// After these errors, the next attempt needs a new producer.
 const PRODUCER_ERRORS: [ErrorCode; 3] =

@@ -6,9 +6,11 @@ use std::ops::Range;
 
 use quipu_audit::{OffsetRange, Record};
 
-/// The interval ends early at this many ranges, and ranges are lost at twice as many.
+/// The number of offset ranges in memory at which they are written out before their interval ends.
+/// At twice this number, further ranges are lost, and counted.
 const RANGES_MAX: usize = 100_000;
-/// An entry takes about as much memory as this many ranges.
+/// The approximate memory of an [`Entry`] without its ranges, in units of one range. It counts
+/// toward [`RANGES_MAX`].
 const ENTRY_WEIGHT: usize = 32;
 
 /// Ranges by a key that stands for a caller, a topic and an action.
@@ -40,12 +42,12 @@ impl Entry {
     }
 }
 
-/// What a request did with the events of a partition.
+/// The events of one partition that a request published, read or committed.
 #[derive(Clone, Debug)]
 pub(super) enum Events {
-    /// They have these offsets.
+    /// Events whose offsets are known.
     At { partition: u32, offsets: Range<u64> },
-    /// Their offsets are not known.
+    /// A number of events whose offsets are not known.
     Counted(u64),
 }
 

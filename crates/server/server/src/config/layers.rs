@@ -284,7 +284,8 @@ fn variable_of(key: &str) -> String {
     format!("QUIPU_{}", key.replace('.', "__").replace('-', "_").to_uppercase())
 }
 
-/// Rejects a variable that would be a setting with two underscores, unless clients read it.
+/// Rejects a variable such as `QUIPU_NODE_ID`, which is probably a misspelling of a setting
+/// (`QUIPU_NODE__ID`). Variables that configure clients are exempt.
 fn check_underscores(name: &str) -> Result<(), ConfigError> {
     if !name.starts_with("QUIPU_") || ["QUIPU_TLS_CA", "QUIPU_TLS_KEY"].contains(&name) {
         return Ok(());
@@ -311,7 +312,7 @@ fn flag_text(value: &Spanned<DeValue<'_>>) -> String {
         DeValue::String(text) => text.to_string(),
         DeValue::Integer(number) => match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(value) => value.to_string(),
-            // The text as written, for the error of the setting.
+            // The number does not fit. Keep its text, so that the setting's parser reports it.
             Err(_) => number.to_string(),
         },
         DeValue::Float(number) => number.as_str().to_owned(),

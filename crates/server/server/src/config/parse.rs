@@ -216,7 +216,8 @@ impl Reader<'_> {
             .map(|(_, address)| address);
         let peer_advertise = self.advertise("listeners.peer-advertise", bootstrap_address, peer)?;
 
-        // The address identifies a node without an id, and the default is the same on every machine.
+        // A node without a configured id is identified by its peer address. The default address
+        // cannot serve for that, because it is the same on every machine.
         let has_peers = !cluster.bootstrap.is_empty() || !cluster.join.is_empty();
         let is_listed = cluster.bootstrap.iter().any(|(_, address)| *address == peer_advertise);
         let has_default_address = self.layers.is_default("listeners.peer")
@@ -252,7 +253,8 @@ impl Reader<'_> {
             ("metrics", listeners.metrics),
         ];
         for (name, address) in listeners.optional_ports() {
-            // `quipu dev` moves the ports that it opens by default if they are in use.
+            // An optional port that is open by default belongs to `quipu dev`. It cannot collide,
+            // because it moves to a free port if its own is in use.
             if !self.layers.is_default(&format!("listeners.{name}")) {
                 ports.push((name, address));
             }

@@ -11,7 +11,7 @@ use quipu_types::{Enforcement, Secret};
 use super::layers::ConfigError;
 use super::reader::Reader;
 
-/// A shorter token could be guessed.
+/// Minimum length of `auth.admin-token`, in bytes. A shorter token could be guessed.
 const ADMIN_TOKEN_BYTES_MIN: usize = 32;
 
 /// TLS and authentication.
@@ -58,7 +58,7 @@ impl SecretSource {
     pub fn read(&self) -> anyhow::Result<Secret> {
         let result = match self {
             Self::File(path) => std::fs::read_to_string(path).map_err(|error| error.to_string()),
-            // The error for invalid Unicode would contain the value.
+            // Discard the error, because for invalid Unicode it would contain the secret.
             Self::Variable(name) => std::env::var(name).map_err(|_| "not set".to_owned()),
         };
         // The untrimmed text is a `Secret` too, so that its memory is zeroed.

@@ -17,7 +17,7 @@ pub struct HttpPort {
     pub port: Port,
     /// The address that was bound.
     pub address: SocketAddr,
-    /// The TLS of the client port.
+    /// The TLS settings, which this port shares with the client port.
     pub encryption: Encryption,
     /// The node's clock.
     pub clock: Clock,

@@ -229,8 +229,9 @@ impl Local {
         let node = self.identity.node();
         let journal_shards = self.journal.groups();
         for shard in journal_shards.iter().chain(checkpoints.keys()) {
-            // A replica that was removed or half deleted is never opened, so its state does not
-            // matter. But if the tables have no metadata, they may have lost the owner as well.
+            // Skip a replica that was removed or half deleted, because it is never opened. A shard
+            // without an owner in the tables normally belongs to one. But if the tables have no
+            // metadata either, they may have been lost, so the shard is checked.
             let is_in_use = match owners.get(shard) {
                 Some(owner) => {
                     let assigned =

@@ -12,7 +12,7 @@ use super::offsets::{existing_partition, look_up_topics};
 use super::{error_code, result_code};
 use crate::kafka::call::{Call, run_concurrently};
 
-/// A group that is named twice has one result, as in Kafka.
+/// Handles DeleteGroups. A group that is named twice has one result, as in Kafka.
 pub(in crate::kafka) async fn delete_groups(
     call: &Call<'_>,
     request: DeleteGroupsRequest,

@@ -55,7 +55,8 @@ impl Filter {
     }
 }
 
-/// A group that is named twice is described once, so that a small request cannot multiply it.
+/// Handles DescribeGroups. A group that is named twice is described once, so that a small request
+/// cannot cause a huge response.
 pub(in crate::kafka) async fn describe_groups(
     call: &Call<'_>,
     request: DescribeGroupsRequest,

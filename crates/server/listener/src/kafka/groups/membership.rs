@@ -159,7 +159,8 @@ pub(in crate::kafka) async fn leave_group(
     let group = request.group_id.as_str();
     if call.version < LEAVE_BATCHED {
         let members = [member_ids(request.member_id, None)];
-        // The response has one code for an error of the group and for an error of the member.
+        // Before `LEAVE_BATCHED`, the response has a single code, which reports an error of the
+        // group or else an error of the member.
         let result = call
             .caller
             .leave_classic(group, &members)

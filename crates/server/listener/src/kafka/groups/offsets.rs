@@ -319,7 +319,7 @@ fn partition_id(topic: TopicId, index: i32) -> PartitionId {
     PartitionId::new(topic, partition_index(index))
 }
 
-/// A partition for a request in which a missing topic is an error.
+/// The id of a partition, or the error code if its topic is missing or could not be looked up.
 pub(in crate::kafka) fn existing_partition(
     call: &Call<'_>,
     topic: Lookup,

@@ -19,7 +19,8 @@ use quipu_types::{ProducerEpoch, ProducerId, Sequence, limits};
 /// The batches that one epoch of a producer sends to one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stream {
-    /// A hash of the name, because a batch can be rejected before its topic is known to this node.
+    /// A hash of the topic's name. The topic's id cannot be used, because a batch can be rejected
+    /// before its topic is known to this node.
     topic_hash: u64,
     partition: i32,
     producer: ProducerId,
@@ -55,8 +56,9 @@ impl Stream {
 #[derive(Debug)]
 struct Rejection {
     code: KafkaError,
-    /// The first batch that got `code` instead of its own error. If it arrives again before an
-    /// earlier batch does, the gap is a real one.
+    /// The sequence of the first batch whose gap was reported as `code` instead. If that batch
+    /// arrives again before an earlier one does, the producer is not going to fill the gap, and
+    /// gets the real error.
     masked_sequence: Option<Sequence>,
 }
 

@@ -79,8 +79,8 @@ pub(in crate::kafka) fn list_transactions(
     }
 }
 
-/// Lists only the producers with an open transaction. A partition that is named twice is described
-/// once, so that a small request cannot multiply them.
+/// Handles DescribeProducers, and lists only the producers with an open transaction. A partition
+/// that is named twice is described once, so that a small request cannot cause a huge response.
 pub(in crate::kafka) async fn describe_producers(
     call: &Call<'_>,
     request: DescribeProducersRequest,
