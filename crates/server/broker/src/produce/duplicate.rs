@@ -3,6 +3,7 @@
 //! Apply recognises a duplicate by its producer id, epoch and sequence alone. If two producers use
 //! one id, the stored batch has other records, and an acknowledgement would lose the new ones.
 
+use bytes::Bytes;
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::run_blocking;
 use quipu_shard::{AppendError, Appended};
@@ -33,7 +34,9 @@ impl SentBatch {
     /// Compares the batch with the stored one that has its producer id, epoch and sequence.
     pub(super) async fn confirm(self, duplicate: Appended) -> Result<Appended, ProduceError> {
         let Self { broker, shard, partition, batch } = self;
-        let Some(offset) = duplicate.base_offset else { return Ok(duplicate) };
+        // Only a provisional acknowledgement lacks an offset. It precedes apply, so it never
+        // reports a duplicate.
+        let offset = duplicate.base_offset.ok_or(UNKNOWN_OUTCOME)?;
         let log = broker
             .node
             .shards
@@ -41,14 +44,15 @@ impl SentBatch {
             .and_then(|shard| shard.partition(partition))
             .ok_or(UNKNOWN_OUTCOME)?;
         let _permit = broker.inner.inspection_permits.acquire().await;
-        run_blocking(move || compare(&log, &batch, offset))
+        run_blocking(move || check_is_retry(&log, &batch, offset))
             .await
             .unwrap_or(Err(UNKNOWN_OUTCOME))?;
         Ok(duplicate)
     }
 }
 
-fn compare(
+/// Checks that `sent` has the records of the batch that is stored at `offset`. Blocks.
+fn check_is_retry(
     log: &PartitionHandle,
     sent: &ValidatedBatch,
     offset: Offset,
@@ -58,17 +62,27 @@ fn compare(
         return Err(UNKNOWN_OUTCOME);
     }
 
+    // Read at the batch's last offset, which is still in range if the log start has advanced into
+    // the batch. A read returns its first batch even with a limit of 0 bytes.
     let last_offset = offset.plus(u64::from(sent.record_count()) - 1);
-    // A read returns its first batch even with a limit of 0 bytes.
-    let stored = match log.read(last_offset, 0) {
-        Ok(mut batches) => batches.pop().and_then(|bytes| ValidatedBatch::parse(bytes).ok()),
-        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => {
-            return Err(UNKNOWN_OUTCOME);
-        }
-        // These offsets are trimmed, so the batch would be deleted even if it had been stored.
-        Err(ReadError::OffsetOutOfRange { .. }) => None,
-    };
-    if stored.is_none_or(|stored| quipu_compression::is_retry_of(sent, &stored)) {
+    match log.read(last_offset, 0) {
+        Ok(batches) => compare_records(sent, batches, offset),
+        // All its offsets are trimmed, so the batch would be deleted even if it had been stored.
+        Err(ReadError::OffsetOutOfRange { .. }) => Ok(()),
+        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => Err(UNKNOWN_OUTCOME),
+    }
+}
+
+/// Compares `sent` with the single batch that a read has returned. A missing or malformed batch is
+/// no evidence of a retry, so it is an error.
+fn compare_records(
+    sent: &ValidatedBatch,
+    mut stored_batches: Vec<Bytes>,
+    offset: Offset,
+) -> Result<(), ProduceError> {
+    let stored_bytes = stored_batches.pop().ok_or(UNKNOWN_OUTCOME)?;
+    let stored = ValidatedBatch::parse(stored_bytes).map_err(|_| UNKNOWN_OUTCOME)?;
+    if quipu_compression::is_retry_of(sent, &stored) {
         return Ok(());
     }
 
@@ -76,4 +90,25 @@ fn compare(
     let producer = header.producer_id;
     let sequence = header.base_sequence;
     Err(ProduceError::SequenceTaken { producer, sequence, offset })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::TimestampMs;
+    use quipu_types::record::{BatchBuilder, Record};
+
+    use super::*;
+
+    #[test]
+    fn a_duplicate_is_acknowledged_only_if_the_stored_batch_can_be_compared() {
+        let mut builder = BatchBuilder::new(TimestampMs::new(0));
+        builder.push(&Record::default()).unwrap();
+        let sent = builder.finish_plain();
+        let intact = sent.bytes().clone();
+        let truncated = intact.slice(..intact.len() - 1);
+
+        assert_eq!(compare_records(&sent, vec![intact], Offset::ZERO), Ok(()));
+        assert_eq!(compare_records(&sent, vec![truncated], Offset::ZERO), Err(UNKNOWN_OUTCOME));
+        assert_eq!(compare_records(&sent, Vec::new(), Offset::ZERO), Err(UNKNOWN_OUTCOME));
+    }
 }
