@@ -139,13 +139,7 @@ impl Broker {
         match query.at {
             OffsetSpec::Earliest => Ok(without_timestamp(handle.progress().log_start())),
             OffsetSpec::Latest => match confirmations.get(&route.shard) {
-                Some(Ok(())) => {
-                    // A deliberate bug, which is turned on only to check that tests detect it.
-                    if quipu_failpoint::is_planted("plant.end.beyond-high-watermark") {
-                        return Ok(without_timestamp(end.plus(1)));
-                    }
-                    Ok(without_timestamp(end))
-                }
+                Some(Ok(())) => Ok(without_timestamp(overshoot_if_planted(end))),
                 Some(Err(error)) => Err(BoundsError::Unconfirmed(error.clone()).into()),
                 // This node became the leader after the confirmation was requested.
                 None => Err(RouteError::NotReady.into()),
@@ -181,4 +175,9 @@ async fn find_by_time(
             })
         }
     }
+}
+
+/// Returns `end`, unless a deliberate bug is turned on to check that tests detect it.
+fn overshoot_if_planted(end: Offset) -> Offset {
+    if quipu_failpoint::is_planted("plant.end.beyond-high-watermark") { end.plus(1) } else { end }
 }

@@ -17,8 +17,8 @@ pub(crate) trait Readable: Send + 'static {
 
     /// How far a reader may read while the partition has these `bounds`. The default suits a
     /// partition without transactions.
-    fn ends(&self, bounds: Progress) -> Ends {
-        Ends { last_stable: bounds.high_watermark(), readable: bounds.high_watermark() }
+    fn end_offsets(&self, bounds: Progress) -> EndOffsets {
+        EndOffsets { last_stable: bounds.high_watermark(), readable: bounds.high_watermark() }
     }
 
     /// Reads whole batches starting at `from`, up to `bytes_max`. If the first batch alone exceeds
@@ -33,7 +33,7 @@ pub(crate) trait Readable: Send + 'static {
 
 /// The offsets that limit one reader of a partition. Both are at most the high watermark.
 #[derive(Clone, Copy)]
-pub(crate) struct Ends {
+pub(crate) struct EndOffsets {
     last_stable: Offset,
     /// The first offset that the reader may not read: the last stable offset or the high watermark,
     /// depending on its [`Isolation`].
@@ -60,13 +60,13 @@ impl Readable for Source {
         self.handle.watch()
     }
 
-    fn ends(&self, bounds: Progress) -> Ends {
+    fn end_offsets(&self, bounds: Progress) -> EndOffsets {
         let last_stable = self.handle.last_stable().min(bounds.high_watermark());
         let readable = match self.isolation {
             Isolation::Committed => last_stable,
             Isolation::Uncommitted => bounds.high_watermark(),
         };
-        Ends { last_stable, readable }
+        EndOffsets { last_stable, readable }
     }
 
     fn read(
@@ -101,8 +101,8 @@ pub(crate) struct Reader<R> {
     first_bounds: Progress,
     /// The partition's log start and high watermark at the latest check.
     bounds: Progress,
-    /// The result of [`Readable::ends`] for `bounds`.
-    ends: Ends,
+    /// The result of [`Readable::end_offsets`] for `bounds`.
+    end_offsets: EndOffsets,
     batches: Vec<Bytes>,
     bytes: usize,
     /// Whether any batch in `batches` has a record.
@@ -131,7 +131,7 @@ impl<R: Readable> Reader<R> {
     pub(super) fn new(shard: ShardId, source: R, from: Offset, bytes_max: usize) -> Self {
         let watch = source.watch();
         let bounds = *watch.borrow();
-        let ends = source.ends(bounds);
+        let end_offsets = source.end_offsets(bounds);
         Self {
             shard,
             watch,
@@ -140,7 +140,7 @@ impl<R: Readable> Reader<R> {
             bytes_max,
             first_bounds: bounds,
             bounds,
-            ends,
+            end_offsets,
             batches: Vec::new(),
             bytes: 0,
             has_records: false,
@@ -169,7 +169,7 @@ impl<R: Readable> Reader<R> {
     /// Records the current bounds. Any later change wakes the long poll.
     pub(super) fn refresh_bounds(&mut self) -> Result<(), FetchError> {
         self.bounds = *self.watch.borrow_and_update();
-        self.ends = self.source.ends(self.bounds);
+        self.end_offsets = self.source.end_offsets(self.bounds);
         let log_start = self.bounds.log_start();
         let high_watermark = self.bounds.high_watermark();
         let is_within = log_start <= self.next && self.next <= high_watermark;
@@ -182,7 +182,8 @@ impl<R: Readable> Reader<R> {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_readable = self.bounds.log_start() <= self.next && self.next < self.ends.readable;
+        let is_readable =
+            self.bounds.log_start() <= self.next && self.next < self.end_offsets.readable;
         is_readable && (self.bytes < self.bytes_max || self.is_empty())
     }
 
@@ -202,38 +203,66 @@ impl<R: Readable> Reader<R> {
             return Ok(0);
         }
 
-        // A deliberate bug that skips a record. It is turned on only to check that tests detect it.
+        self.skip_record_if_planted();
+        let bytes_read = if must_return_batch {
+            self.read_until_records(bytes_max)?
+        } else {
+            self.read_once(bytes_max, must_return_batch)?
+        };
+
+        self.bytes += bytes_read;
+        self.is_full = self.next < self.end_offsets.readable;
+        self.extend_bounds_to_batches();
+        Ok(bytes_read)
+    }
+
+    /// A deliberate bug that skips a record. It is turned on only to check that tests detect it.
+    fn skip_record_if_planted(&mut self) {
         let second = self.next.plus(1);
         if second < self.bounds.high_watermark()
             && quipu_failpoint::is_planted("plant.fetch.one-late")
         {
             self.next = second;
         }
+    }
 
+    /// Reads until a batch has records, even beyond `bytes_max`, and returns the bytes read.
+    /// KafkaJS does not advance past a response that has only batches without records.
+    fn read_until_records(&mut self, bytes_max: usize) -> Result<usize, FetchError> {
+        let must_return_batch = true;
         let mut bytes_read = 0;
-        // KafkaJS does not advance past a response that has only batches without records, so these
-        // do not count as the first batch.
         for _ in 0..EMPTY_READS_MAX {
-            let bytes_left = bytes_max.saturating_sub(bytes_read);
-            for buffer in self.source.read(self.next, bytes_left, must_return_batch)? {
-                bytes_read += buffer.len();
-                self.push_batches(buffer);
-            }
-            if !must_return_batch || self.has_records || self.next >= self.ends.readable {
+            bytes_read +=
+                self.read_once(bytes_max.saturating_sub(bytes_read), must_return_batch)?;
+            if self.has_records || self.next >= self.end_offsets.readable {
                 break;
             }
         }
+        Ok(bytes_read)
+    }
 
-        self.bytes += bytes_read;
-        self.is_full = self.next < self.ends.readable;
-        if self.next > self.ends.readable {
-            // More batches were published between the check of the bounds and the read. Take the
-            // new bounds without marking the watch as seen, so that the long poll still notices the
-            // change.
-            self.bounds = *self.watch.borrow();
-            self.ends = self.source.ends(self.bounds);
+    /// Adds the result of one [`Readable::read`] to the response, and returns its size in bytes.
+    fn read_once(
+        &mut self,
+        bytes_max: usize,
+        must_return_batch: bool,
+    ) -> Result<usize, FetchError> {
+        let mut bytes_read = 0;
+        for buffer in self.source.read(self.next, bytes_max, must_return_batch)? {
+            bytes_read += buffer.len();
+            self.push_batches(buffer);
         }
         Ok(bytes_read)
+    }
+
+    /// Updates the bounds if the read returned batches that were published after the bounds were
+    /// checked. A response must not have batches above the high watermark that it reports.
+    fn extend_bounds_to_batches(&mut self) {
+        if self.next > self.end_offsets.readable {
+            // The watch is not marked as seen, so that the long poll still notices the change.
+            self.bounds = *self.watch.borrow();
+            self.end_offsets = self.source.end_offsets(self.bounds);
+        }
     }
 
     /// Adds concatenated batches to the response, and advances past them.
@@ -261,7 +290,7 @@ impl<R: Readable> Reader<R> {
     pub(super) fn finish(self) -> FetchedBatches {
         FetchedBatches {
             progress: self.bounds,
-            last_stable: self.ends.last_stable,
+            last_stable: self.end_offsets.last_stable,
             batches: self.batches,
             previous_checksum: self.previous_checksum,
         }
