@@ -185,24 +185,25 @@ impl Caller {
         self.broker().image().explained(topic)
     }
 
-    /// Describes the named topics in order, each of which needs `describe`. Without names, describes
-    /// all topics that the caller may see. The result includes every change made before the call,
-    /// unless the metadata group is unavailable.
+    /// Describes all topics that the caller may see, which are none if its credential has ended.
+    /// The result is as fresh as that of [`Self::describe_topics`].
+    pub async fn describe_all_topics(&self, deadline: Deadline) -> Vec<TopicDescription> {
+        let mut descriptions = self.broker().describe_all_topics(deadline).await;
+        let Ok(rights) = self.rights() else { return Vec::new() };
+        descriptions.retain(|it| rights.allows(Action::Describe, it.topic.name.as_str()));
+        descriptions
+    }
+
+    /// Describes the named topics in order, each of which needs `describe`. The result includes
+    /// every change made before the call, unless the metadata group is unavailable.
     pub async fn describe_topics(
         &self,
         names: &[String],
         deadline: Deadline,
     ) -> Vec<(String, Result<TopicDescription, LookupError>)> {
-        if names.is_empty() {
-            let mut descriptions = self.broker().describe_topics(&[], deadline).await;
-            let Ok(rights) = self.rights() else { return Vec::new() };
-            descriptions.retain(|(name, _)| rights.allows(Action::Describe, name));
-            return descriptions;
-        }
-
         let checks = self.check_names(names).await;
         let allowed = allowed_items(names.iter().cloned(), &checks);
-        // An empty list would select all topics.
+        // If every name is denied, there is no need to wait for current metadata.
         let results = if allowed.is_empty() {
             Vec::new()
         } else {

@@ -34,26 +34,31 @@ pub struct PartitionDescription {
 }
 
 impl Broker {
-    /// Describes the named topics in the given order, or all topics sorted by name. The result
-    /// includes every change made before the call. If the metadata group is unavailable, the local
-    /// image is used instead.
+    /// Describes all topics, sorted by name. The result is as fresh as that of
+    /// [`Self::describe_topics`].
+    pub(crate) async fn describe_all_topics(&self, deadline: Deadline) -> Vec<TopicDescription> {
+        self.node.confirm_for_reader(deadline).await;
+
+        let image = self.image();
+        let mut budget = YieldBudget::default();
+        let mut descriptions = Vec::with_capacity(image.topics.len());
+        for topic in image.listed_topics() {
+            budget.consume(topic.partitions.len()).await;
+            descriptions.push(self.describe_record(topic));
+        }
+        descriptions
+    }
+
+    /// Describes the named topics in the given order. The result includes every change made before
+    /// the call. If the metadata group is unavailable, the local image is used instead.
     pub(crate) async fn describe_topics(
         &self,
         names: &[String],
         deadline: Deadline,
     ) -> Vec<(String, Result<TopicDescription, LookupError>)> {
         self.node.confirm_for_reader(deadline).await;
-        let mut budget = YieldBudget::default();
-        if names.is_empty() {
-            let image = self.image();
-            let mut descriptions = Vec::with_capacity(image.topics.len());
-            for topic in image.listed_topics() {
-                budget.consume(topic.partitions.len()).await;
-                descriptions.push((topic.name.to_string(), Ok(self.describe_record(topic))));
-            }
-            return descriptions;
-        }
 
+        let mut budget = YieldBudget::default();
         let mut descriptions = Vec::with_capacity(names.len());
         for name in names {
             let topic = self.topic_named(name, deadline).await;

@@ -124,7 +124,12 @@ async fn describe(
     request: v1::DescribeTopicsRequest,
 ) -> Handled<v1::DescribeTopicsResponse> {
     let names = validate::deduplicate(request.names, "names")?;
-    let descriptions = call.caller.describe_topics(&names, call.deadline).await;
+    let descriptions = if names.is_empty() {
+        let all_topics = call.caller.describe_all_topics(call.deadline).await;
+        all_topics.into_iter().map(|it| (it.topic.name.to_string(), Ok(it))).collect()
+    } else {
+        call.caller.describe_topics(&names, call.deadline).await
+    };
 
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(descriptions.len());

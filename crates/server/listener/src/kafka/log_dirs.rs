@@ -22,16 +22,13 @@ pub(super) async fn handle(
     let requested = request.topics.map(|topics| {
         merge_partitions(topics.into_iter().map(|entry| (entry.topic, entry.partitions)))
     });
-    // An empty list of names selects all topics.
-    let descriptions = call.caller.describe_topics(&[], call.default_deadline()).await;
+    let descriptions = call.caller.describe_all_topics(call.default_deadline()).await;
 
     let mut topics = Vec::new();
-    for (name, description) in descriptions {
-        // The response has no field for the error of a topic.
-        let Ok(topic) = description else { continue };
-
+    for description in descriptions {
+        let name = description.topic.name.to_string();
         let mut partitions = Vec::new();
-        for (partition_index, partition) in (0..).zip(&topic.partitions) {
+        for (partition_index, partition) in (0..).zip(&description.partitions) {
             let is_requested = match &requested {
                 Some(requested) => {
                     requested.get(&name).is_some_and(|indexes| indexes.contains(&partition_index))
