@@ -42,7 +42,7 @@ impl Advertised {
     }
 
     /// Records why the node cannot connect. Returns whether the address is still unconfirmed.
-    pub fn note_failure(&self, listener: &str, why: String) -> bool {
+    pub fn record_failure(&self, listener: &str, why: String) -> bool {
         let mut unconfirmed = self.unconfirmed.write();
         let Some(watched) = unconfirmed.get_mut(listener) else { return false };
         watched.failure = Some(why);
@@ -50,7 +50,7 @@ impl Advertised {
     }
 
     /// Records why the node cannot connect to a target of `http.node-addresses`, or clears that.
-    pub fn note_mapped(&self, address: &str, failure: Option<String>) {
+    pub fn set_mapped_failure(&self, address: &str, failure: Option<String>) {
         let mut mapped = self.mapped.write();
         mapped.remove(address);
         if let Some(why) = failure {

@@ -14,7 +14,7 @@ use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
 
 /// How long a shutdown waits for the topic `__audit` to store this node's audit records. The
 /// remaining records stay in the local audit file, and are sent after the next start.
-const STOP_WAIT: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Registers the handler of `AUDIT_APPEND`, by which a node sends its audit records to the leader
 /// of a partition of `__audit`. This node may be that leader even if its own audit log is off.
@@ -36,7 +36,7 @@ impl Broker {
     /// isolated node cannot expect a quorum, so it does not wait. Call it while the node's Raft
     /// groups still run.
     pub async fn stop_audit(&self) {
-        let wait = if self.is_isolated() { Duration::ZERO } else { STOP_WAIT };
+        let wait = if self.is_isolated() { Duration::ZERO } else { STOP_TIMEOUT };
         self.audit().stop(wait).await;
     }
 

@@ -42,7 +42,7 @@ use quipu_types::{Enforcement, NodeId, OperationError, TopicId};
 use crate::Broker;
 use crate::error::RouteError;
 use crate::fetch::FetchQuota;
-use crate::gate::{CONFIRM_WAIT, Gate};
+use crate::gate::{CONFIRM_TIMEOUT, Gate};
 
 pub use access::{AccessChangeError, Identity, IssuedToken, NewToken, TestedAccess};
 pub use announcements::AnnounceError;
@@ -333,7 +333,7 @@ impl Caller {
             return Ok(rights);
         }
 
-        let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
+        let deadline = Deadline::after(self.clock(), CONFIRM_TIMEOUT);
         let is_confirmed = self.broker().node.confirm_image(deadline).await;
         let mut rights = self.rights()?;
         rights.known.is_confirmed = is_confirmed;

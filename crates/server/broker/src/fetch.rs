@@ -29,7 +29,7 @@ pub const BYTES_MAX_DEFAULT: usize = 1 << 20;
 
 /// How long a fetch waits for a quorum to confirm that a topic does not exist, or that an offset is
 /// above the end of its partition.
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many partitions may be skipped because their next batch does not fit into the rest of the
 /// response. After that, the remaining partitions wait for a later fetch. Stopping at the first
@@ -121,7 +121,7 @@ impl Broker {
             .iter()
             .map(|position| PartitionId::new(position.topic, position.partition));
         // Even a fetch that does not wait should be able to detect that its topic was deleted.
-        let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
+        let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_TIMEOUT));
         // Boxed, so that a waiting fetch does not keep the memory of this large future.
         let known = Box::pin(self.node.image_with_partitions(partitions, confirm_by)).await;
 
@@ -179,7 +179,7 @@ impl Broker {
     /// watermark must not return it. The log start needs no confirmation: it only grows, so a stale
     /// value is harmless.
     async fn confirm_ends(&self, fetched: &mut [FetchedPartition]) {
-        let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
+        let deadline = Deadline::after(self.clock(), CONFIRM_TIMEOUT);
         for partition in fetched {
             let Err(FetchError::OffsetOutOfRange { asked, high_watermark, .. }) = partition.result
             else {

@@ -24,7 +24,7 @@ pub const CLUSTER_NAME_DEFAULT: &str = "quipu";
 const ADMIN: &str = "admin";
 /// How long a request with an unknown credential or a missing permission waits for current metadata
 /// before it is rejected. Either may just have been added through another node.
-pub(crate) const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The `auth.*` settings of a node. The default admits every client with all rights.
 #[derive(Clone, Debug)]
@@ -312,7 +312,7 @@ impl Gate {
 
         // The token may have been created a moment ago through another node.
         if !broker.image().access.tokens.contains_key(&id)
-            && !broker.node.confirm_image(Deadline::after(broker.clock(), CONFIRM_WAIT)).await
+            && !broker.node.confirm_image(Deadline::after(broker.clock(), CONFIRM_TIMEOUT)).await
         {
             return Err(Failure::unconfirmed(format!("token {id} is not known here")));
         }

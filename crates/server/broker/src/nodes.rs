@@ -17,7 +17,7 @@ use crate::health::{Isolation, LostMajority, TargetDown};
 /// ends.
 const DRAIN_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a drain repeats its check while the other nodes are about to catch up.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(4);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between two checks of a drain.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 /// The highest number of concurrent moves that may be requested.
@@ -204,7 +204,7 @@ impl Broker {
         drain: Option<Drain>,
         deadline: Deadline,
     ) -> Result<Vec<String>, ClusterChangeError> {
-        let retry_until = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_WAIT));
+        let retry_until = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_TIMEOUT));
         loop {
             self.check_isolation(&self.image())?;
             if !self.node.confirm_image(deadline).await {

@@ -38,10 +38,10 @@ pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// How long the controller may take to confirm a partition that is unknown to this node, if the
 /// request also has valid batches. It is short, because their response waits for the result.
-const UNKNOWN_WAIT: Duration = Duration::from_millis(250);
+const UNKNOWN_PARTITION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long a batch waits for current metadata before its topic counts as not approved.
-const CONFIRM_WAIT: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Age in milliseconds below which events are not checked against their topic's retention time.
 const EXPIRY_CHECK_AGE_MS_MIN: i64 = 10_000;
@@ -160,7 +160,8 @@ impl Broker {
                 // The topic may have been approved a moment ago through another node, so refresh
                 // the image, once per request.
                 if newer_known.is_none() {
-                    let confirm_by = deadline.earlier(Deadline::after(self.clock(), CONFIRM_WAIT));
+                    let confirm_by =
+                        deadline.earlier(Deadline::after(self.clock(), CONFIRM_TIMEOUT));
                     newer_known = Some(Box::pin(self.clone().newer_image(confirm_by)).await);
                 }
                 let current_topic =
@@ -256,7 +257,10 @@ impl Broker {
                     let shared_request = newer_image.get_or_insert_with(|| {
                         let delays_other_batches = !last_index_by_shard.is_empty();
                         let confirm_by = if delays_other_batches {
-                            deadline.earlier(Deadline::after(&self.node.clock, UNKNOWN_WAIT))
+                            deadline.earlier(Deadline::after(
+                                &self.node.clock,
+                                UNKNOWN_PARTITION_TIMEOUT,
+                            ))
                         } else {
                             deadline
                         };

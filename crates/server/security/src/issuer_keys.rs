@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_secs(30);
 /// How long keys are used while their issuer is unreachable.
 const KEYS_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// Timeout of one fetch of an issuer's keys.
-const FETCH_WAIT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a login waits for the issuer's keys to be fetched. It is below the 10 s after which the
 /// port closes a connection that has not logged in.
-const LOGIN_WAIT: Duration = Duration::from_secs(5);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys of all issuers.
 #[derive(Debug, Default)]
@@ -153,9 +153,10 @@ impl IssuerKeys {
 
             keys.state.send_modify(|state| state.is_fetching = true);
             let fetching = fetch(Arc::clone(&keys.issuer));
-            let result = match Deadline::after(clock, FETCH_WAIT).timeout(clock, fetching).await {
+            let result = match Deadline::after(clock, FETCH_TIMEOUT).timeout(clock, fetching).await
+            {
                 Ok(result) => result,
-                Err(_) => Err(format!("no complete response within {FETCH_WAIT:?}")),
+                Err(_) => Err(format!("no complete response within {FETCH_TIMEOUT:?}")),
             };
             keys.record_fetch(result, clock);
             metrics::issuers_failing(self.failures(clock).len());
@@ -206,7 +207,7 @@ impl Keys {
                 .await
                 .is_ok_and(|state| state.error.is_none())
         };
-        Deadline::after(clock, LOGIN_WAIT).timeout(clock, fetch_succeeded).await.unwrap_or(false)
+        Deadline::after(clock, LOGIN_TIMEOUT).timeout(clock, fetch_succeeded).await.unwrap_or(false)
     }
 
     fn record_fetch(&self, result: Result<KeySet, String>, clock: &Clock) {

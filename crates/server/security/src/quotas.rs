@@ -32,7 +32,7 @@ const LABELS_MAX: usize = 100;
 /// proxy may send the calls of any number of principals over one connection.
 const CONNECTION_ACCOUNTS_MAX: usize = 32;
 /// The minimum number of accounts in the table before unused ones are removed.
-const SWEEP_MIN: usize = 64;
+const EVICTION_THRESHOLD_MIN: usize = 64;
 /// A principal may change its own tokens once in this many seconds, on average.
 const TOKEN_CHANGE_SECONDS: u64 = 60 / TOKEN_CHANGES_PER_MINUTE;
 /// The refill rate of `Account::token_changes`, in units per second. A unit stands for one second,
@@ -69,8 +69,8 @@ struct Account {
     target: QuotaTarget,
     /// One lock per limit, which serves as the queue of waiting requests: the first of them holds
     /// it. The lock is fair, so no stream is starved.
-    queues: [tokio::sync::Mutex<()>; 4],
-    buckets: Mutex<[Bucket; 4]>,
+    queues: [tokio::sync::Mutex<()>; Limit::ALL.len()],
+    buckets: Mutex<[Bucket; Limit::ALL.len()]>,
     /// Counts the changes of the user's own tokens.
     token_changes: Mutex<Bucket>,
     connections: AtomicU64,
@@ -96,7 +96,7 @@ pub struct Accounts {
 struct Table {
     accounts: HashMap<QuotaTarget, Arc<Account>>,
     /// The size at which unused accounts are removed next.
-    sweep_at: usize,
+    eviction_threshold: usize,
 }
 
 /// The accounts for which a connection counts. Keep it for as long as the connection is open.
@@ -155,12 +155,12 @@ impl Accounts {
             return Arc::clone(account);
         }
 
-        if table.accounts.len() >= table.sweep_at {
+        if table.accounts.len() >= table.eviction_threshold {
             table.accounts.retain(|_, account| {
                 let is_in_use = Arc::strong_count(account) > 1;
                 is_in_use || !account.is_refilled(now)
             });
-            table.sweep_at = SWEEP_MIN.max(2 * table.accounts.len());
+            table.eviction_threshold = EVICTION_THRESHOLD_MIN.max(2 * table.accounts.len());
         }
 
         let account = Arc::new(Account {
@@ -191,7 +191,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     }
 
     /// Waits until no account has a debt, then charges `amount`. Dropping the future charges nothing.
-    pub async fn take(&self, amount: u64, deadline: Deadline) -> Result<(), Throttled> {
+    pub async fn wait_and_charge(&self, amount: u64, deadline: Deadline) -> Result<(), Throttled> {
         let accounts = self.limited_accounts();
         let mut turns = Vec::with_capacity(accounts.len());
         for (account, value) in &accounts {

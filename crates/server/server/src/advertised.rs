@@ -69,16 +69,16 @@ async fn connect_mapped(broker: Broker, advertised: String, address: String) {
             failures = 0;
         }
 
-        broker.advertised().note_mapped(&address, reported_failure);
+        broker.advertised().set_mapped_failure(&address, reported_failure);
         tokio::time::sleep(INTERVAL).await;
     }
-    broker.advertised().note_mapped(&address, None);
+    broker.advertised().set_mapped_failure(&address, None);
 }
 
 async fn connect(broker: Broker, listener: &'static str, address: String) {
     while let Err(error) = quipu_tls::tcp(&address, INTERVAL).await {
         let why = anyhow::Error::from(error).root_cause().to_string();
-        let is_unconfirmed = broker.advertised().note_failure(listener, why);
+        let is_unconfirmed = broker.advertised().record_failure(listener, why);
         if !is_unconfirmed {
             // A client has used the address in the meantime.
             return;

@@ -17,8 +17,8 @@ use quipu_tls::Https;
 const HTTPS_PORT: u16 = 443;
 const ERROR_CHARS_MAX: usize = 1_000;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
-const REQUEST_WAIT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends a request with an absolute URI, and returns the response, whatever its status. Trusts the
 /// CAs in `ca_pem`, or else those of the system. Dropping the future closes the connection.
@@ -30,9 +30,9 @@ pub async fn request(
     ca_pem: Option<&str>,
 ) -> Result<(StatusCode, Bytes), String> {
     let sending = Box::pin(send(request, ca_pem.unwrap_or_default().to_owned()));
-    match tokio::time::timeout(REQUEST_WAIT, sending).await {
+    match tokio::time::timeout(REQUEST_TIMEOUT, sending).await {
         Ok(response) => response.map_err(|error| one_line(&error)),
-        Err(_) => Err(format!("no complete response within {REQUEST_WAIT:?}")),
+        Err(_) => Err(format!("no complete response within {REQUEST_TIMEOUT:?}")),
     }
 }
 
@@ -56,7 +56,7 @@ async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(Statu
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quipu"));
 
     let https = run_blocking(move || Https::trusting(&ca)).await??;
-    let socket = quipu_tls::tcp(&format!("{host}:{port}"), CONNECT_WAIT).await?;
+    let socket = quipu_tls::tcp(&format!("{host}:{port}"), CONNECT_TIMEOUT).await?;
     let stream = TokioIo::new(https.connect(socket, host).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
 

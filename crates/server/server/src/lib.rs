@@ -44,7 +44,7 @@ pub use quipu_listener::build_digest;
 pub use quipu_listener::kafka::reference as kafka_reference;
 
 /// How long a shutdown waits for [`Ready::clients`].
-const CLIENTS_WAIT: Duration = Duration::from_secs(10);
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a node reports when it can serve clients.
 #[derive(Debug)]
@@ -151,7 +151,7 @@ async fn run_node(
     }
 
     let stopping = async {
-        clients.stop(CLIENTS_WAIT).await;
+        clients.stop(CLIENTS_TIMEOUT).await;
         shutdown::stop(node, &config, &tasks).await
     };
     tokio::select! {

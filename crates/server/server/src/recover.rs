@@ -29,7 +29,7 @@ pub use report::{Held, LostEvents, LostTail, Missing, Report, ShardReport, Survi
 /// already, and clients rely on version numbers not being reused.
 const VERSIONS_SKIPPED: u64 = 1 << 20;
 /// Connect timeout for probing a node that is about to be removed.
-const CONNECT_WAIT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The copy of the old metadata, saved in the recovery's folder in `quarantine/`.
 const METADATA_FILE: &str = "metadata.json";
 const REPORT_FILE: &str = "report.json";
@@ -293,7 +293,7 @@ fn reachable_address(image: &Image, node: NodeId) -> Option<String> {
 
 fn accepts_connections(address: &str) -> bool {
     let Ok(mut addresses) = address.to_socket_addrs() else { return false };
-    addresses.any(|resolved| TcpStream::connect_timeout(&resolved, CONNECT_WAIT).is_ok())
+    addresses.any(|resolved| TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT).is_ok())
 }
 
 fn is_survivor(disks: &[Disk], node: NodeId) -> bool {

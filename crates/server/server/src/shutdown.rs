@@ -13,9 +13,9 @@ use crate::startup::Node;
 use crate::{log_filter, service_manager};
 
 /// Timeout of one leadership transfer.
-const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for all of the node's tasks to exit.
-const TASKS_WAIT: Duration = Duration::from_secs(10);
+const TASKS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stops the node. Acknowledged data is already on disk, so an orderly shutdown is needed only to
 /// make failover quick.
@@ -30,7 +30,7 @@ pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> any
     // when its connection closes, and if this node is still among them, librdkafka looks again only
     // a second or two later. After a timeout, the second attempt below transfers the remaining
     // leaderships.
-    let _ = tokio::time::timeout(TRANSFER_WAIT, transfer_leaderships(&node)).await;
+    let _ = tokio::time::timeout(TRANSFER_TIMEOUT, transfer_leaderships(&node)).await;
     node.listeners.cancel();
     tracing::info!("clients are no longer accepted");
 
@@ -46,7 +46,7 @@ pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> any
     consensus.shutdown().await;
     tracing::info!("groups are stopped");
 
-    let have_tasks_ended = tasks.stop(TASKS_WAIT).await;
+    let have_tasks_ended = tasks.stop(TASKS_TIMEOUT).await;
     if !have_tasks_ended {
         tracing::warn!("some tasks did not end in time");
     }
@@ -85,7 +85,7 @@ async fn transfer_leaderships(node: &Node) {
             .max_by_key(|member| member.matched);
         let Some(MemberProgress { replica, node: to, .. }) = target else { continue };
 
-        let transfer = tokio::time::timeout(TRANSFER_WAIT, group.transfer_leadership(replica));
+        let transfer = tokio::time::timeout(TRANSFER_TIMEOUT, group.transfer_leadership(replica));
         match transfer.await {
             Ok(Ok(())) => tracing::info!(shard = %group.shard(), %to, "leadership handed over"),
             Ok(Err(error)) => {

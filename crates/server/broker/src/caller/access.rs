@@ -14,7 +14,7 @@ use quipu_runtime::Deadline;
 use quipu_tls::Https;
 use quipu_types::{Enforcement, Secret};
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Credential, Guarded};
 use crate::denials::{Denial, Occurrences};
 
@@ -109,10 +109,10 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
-        let act = Act::new("ChangeAccess", Govern, CLUSTER)
+        let call = AdminCall::new("ChangeAccess", Govern, CLUSTER)
             .detail(changes_text(&changes))
             .dry_run(is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             let directory = self.directory(deadline).await?;
             self.deny_browser_token()?;
 
@@ -351,8 +351,9 @@ impl Caller {
             let accounts = &self.broker().inner.accounts;
             accounts.admit_token_change(self.principal(), self.clock().monotonic())?;
         }
-        let act = Act::new(operation, Govern, CLUSTER).detail(changes_text(&changes)).authorized();
-        self.audited(act, self.propose_access(changes, deadline)).await
+        let call =
+            AdminCall::new(operation, Govern, CLUSTER).detail(changes_text(&changes)).authorized();
+        self.audited(call, self.propose_access(changes, deadline)).await
     }
 
     async fn propose_access(

@@ -8,7 +8,7 @@ use quipu_metadata::{ConfigKey, Setting, TopicPattern};
 use quipu_runtime::Deadline;
 use quipu_types::Enforcement;
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{Caller, Guarded};
 use crate::AdminError;
 use crate::topics::TopicDescription;
@@ -35,8 +35,8 @@ impl Caller {
             let record = broker.node.metadata.approve_topic(topic, ticket, deadline).await?;
             Ok(broker.describe_record(&Arc::new(record)))
         };
-        let act = Act::new("ApproveTopic", Action::Approve, name).ticket(ticket);
-        self.perform(act, approving).await
+        let call = AdminCall::new("ApproveTopic", Action::Approve, name).ticket(ticket);
+        self.guard_audited(call, approving).await
     }
 
     /// The principal to record as the requester of a new topic, or `None` if the caller needs no

@@ -33,7 +33,7 @@ const PARTITIONS_LISTED_MAX: usize = 10_000;
 const TRACE_ID_DIGITS: usize = 32;
 
 /// The description of an administrative operation, from which its audit record is built.
-pub(super) struct Act {
+pub(super) struct AdminCall {
     operation: &'static str,
     permission: Permission,
     detail: String,
@@ -42,7 +42,7 @@ pub(super) struct Act {
     is_authorized: bool,
 }
 
-impl Act {
+impl AdminCall {
     /// Describes an operation that needs the permission `action` on `name`, which is a topic, a
     /// group or [`super::CLUSTER`]. `operation` is the name of the RPC.
     pub(super) fn new(operation: &'static str, action: Action, name: &str) -> Self {
@@ -110,13 +110,13 @@ impl Refusable for GroupError {
 
 /// A guard that records an operation with the outcome `unknown` if its future is dropped, because
 /// the change may still take effect after the client has disconnected.
-struct ActInProgress<'a> {
+struct CallInProgress<'a> {
     recorder: &'a Recorder,
     /// The record to write on drop. It is taken out when the operation completes.
     record: Option<Record>,
 }
 
-impl Drop for ActInProgress<'_> {
+impl Drop for CallInProgress<'_> {
     fn drop(&mut self) {
         let Some(mut record) = self.record.take() else { return };
         record.detail = record.detail.map(|detail| format!("{detail:.DETAIL_BYTES$}"));
@@ -170,29 +170,29 @@ impl Caller {
     /// node's audit file.
     pub(super) fn audited<T, E: Refusable>(
         &self,
-        act: Act,
+        call: AdminCall,
         operation: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
         // Boxed, because the future would otherwise have space for the large operation twice.
         let operation = Box::pin(operation);
         async move {
             let (recorder, actor) = match self.audit() {
-                Some(audit) if !act.is_dry_run => audit,
+                Some(audit) if !call.is_dry_run => audit,
                 _ => return operation.await,
             };
             recorder.admit().map_err(E::refused)?;
 
             // The start of an operation is recorded only if the caller has the permission, so that
             // unauthorized callers cannot fill the log.
-            let Permission { action, name } = &act.permission;
-            let is_allowed =
-                act.is_authorized || self.rights().is_ok_and(|rights| rights.allows(*action, name));
-            let record = self.act_record(recorder, actor, act);
+            let Permission { action, name } = &call.permission;
+            let is_allowed = call.is_authorized
+                || self.rights().is_ok_and(|rights| rights.allows(*action, name));
+            let record = self.call_record(recorder, actor, call);
             if is_allowed {
-                Box::pin(recorder.announce(&record)).await.map_err(E::refused)?;
+                Box::pin(recorder.record_start(&record)).await.map_err(E::refused)?;
             }
 
-            let mut in_progress = ActInProgress { recorder, record: Some(record) };
+            let mut in_progress = CallInProgress { recorder, record: Some(record) };
             let result = operation.await;
             let mut record = in_progress.record.take().expect("it was set above");
             record.time = recorder.now();
@@ -202,7 +202,7 @@ impl Caller {
                     add_in_parts(recorder, Record { outcome: Outcome::Ok, ..record });
                     true
                 }
-                Err(error) => add_failed_act(recorder, record, error),
+                Err(error) => add_failed_call(recorder, record, error),
             };
             if is_queued {
                 recorder.flush_queue().await;
@@ -211,20 +211,20 @@ impl Caller {
         }
     }
 
-    /// Checks the permission that `act` names, and then runs `operation`, both inside
+    /// Checks the permission that `call` names, and then runs `operation`, both inside
     /// [`Self::audited`]. Use it for an operation that needs no other permission.
-    pub(super) fn perform<T, E: OperationError>(
+    pub(super) fn guard_audited<T, E: OperationError>(
         &self,
-        act: Act,
+        call: AdminCall,
         operation: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, Guarded<E>>> {
-        let Permission { action, name } = act.permission.clone();
+        let Permission { action, name } = call.permission.clone();
         let operation = Box::pin(operation);
-        self.audited(act, async move { self.guard(action, &name, operation).await })
+        self.audited(call, async move { self.guard(action, &name, operation).await })
     }
 
-    fn act_record(&self, recorder: &Recorder, actor: &Actor, act: Act) -> Record {
-        let Act { operation, permission, detail, ticket, .. } = act;
+    fn call_record(&self, recorder: &Recorder, actor: &Actor, call: AdminCall) -> Record {
+        let AdminCall { operation, permission, detail, ticket, .. } = call;
         // If the credential has ended, no rule applies, and the operation reports that error.
         let grants = self.rights().ok().and_then(|rights| rights.grants);
         let kind = if permission.action == Action::Govern { Kind::Access } else { Kind::Admin };
@@ -416,7 +416,7 @@ fn parse_trace_id(traceparent: &str) -> Option<[u8; 16]> {
 }
 
 /// Records an operation that returned an error. Returns whether a record was queued.
-fn add_failed_act(recorder: &Recorder, mut record: Record, error: &impl OperationError) -> bool {
+fn add_failed_call(recorder: &Recorder, mut record: Record, error: &impl OperationError) -> bool {
     // The check of the permission has already recorded a denial.
     if error.code() == ErrorCode::Denied {
         return false;

@@ -8,7 +8,7 @@ use quipu_hosting::backup::{BackupError, Page, Point, Read};
 use quipu_runtime::Deadline;
 use quipu_types::TimestampMs;
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded};
 use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 
@@ -18,7 +18,7 @@ impl Caller {
     /// Takes a backup point, and pauses writes for at most `hold`.
     pub async fn begin_backup(&self, hold: Duration, deadline: Deadline) -> BackupResult<Point> {
         let taking = self.broker().inner.hosting.take_point(hold, deadline);
-        self.perform(Act::new("BeginBackup", Backup, CLUSTER), taking).await
+        self.guard_audited(AdminCall::new("BeginBackup", Backup, CLUSTER), taking).await
     }
 
     /// Describes one page, starting at `from`, of the data that this node holds for the backup
@@ -82,7 +82,7 @@ impl Caller {
             let taken_at = taken_at.min(broker.cluster_time());
             Ok(broker.node.metadata.record_backup(taken_at, deadline).await?)
         };
-        let act = Act::new("FinishBackup", Backup, CLUSTER).detail(detail.to_owned());
-        self.perform(act, finishing).await
+        let call = AdminCall::new("FinishBackup", Backup, CLUSTER).detail(detail.to_owned());
+        self.guard_audited(call, finishing).await
     }
 }

@@ -9,7 +9,7 @@ use quipu_runtime::Deadline;
 use quipu_types::health::NodeWarning;
 use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded};
 use crate::AdminError;
 use crate::cluster::ClusterDescription;
@@ -104,9 +104,9 @@ impl Caller {
         filter: &str,
         duration: Duration,
     ) -> Result<String, Guarded<LogFilterError>> {
-        let act = Act::new("SetLogFilter", Operate, CLUSTER)
+        let call = AdminCall::new("SetLogFilter", Operate, CLUSTER)
             .detail(format!("{filter:?} for {duration:?}"));
-        self.perform(act, async { self.broker().set_log_filter(filter, duration) }).await
+        self.guard_audited(call, async { self.broker().set_log_filter(filter, duration) }).await
     }
 
     /// Checks `operate`, before a front end selects the shards for [`Self::transfer_leader`].
@@ -127,9 +127,9 @@ impl Caller {
         node: NodeId,
         deadline: Deadline,
     ) -> Result<(), Guarded<TransferLeaderError>> {
-        let act = Act::new("TransferLeader", Operate, CLUSTER)
+        let call = AdminCall::new("TransferLeader", Operate, CLUSTER)
             .detail(format!("shard {shard} to node {node}"));
-        self.perform(act, self.broker().transfer_leader(shard, node, deadline)).await
+        self.guard_audited(call, self.broker().transfer_leader(shard, node, deadline)).await
     }
 
     /// Starts moving partitions to other shards.
@@ -141,10 +141,10 @@ impl Caller {
         request: &MovePartitions,
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
-        let act = Act::new("MovePartitions", Operate, CLUSTER)
+        let call = AdminCall::new("MovePartitions", Operate, CLUSTER)
             .detail(format!("topic {:?}: {}", request.name, destination_text(&request.to)))
             .dry_run(request.is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             self.require(Operate, CLUSTER).await?;
             let moving = self.broker().move_partitions(request, deadline);
             self.guard(Describe, &request.name, moving).await
@@ -167,9 +167,13 @@ impl Caller {
         let drains_itself =
             matches!(change, NodeChange::Drain { .. }) && self.principal().may_be(node);
         let action = if is_check || drains_itself { Inspect } else { Operate };
-        let act = Act::new("ChangeNode", action, CLUSTER)
+        let call = AdminCall::new("ChangeNode", action, CLUSTER)
             .detail(format!("node {node}: {}", change_text(change)));
-        self.perform(act.dry_run(is_check), self.broker().change_node(node, change, deadline)).await
+        self.guard_audited(
+            call.dry_run(is_check),
+            self.broker().change_node(node, change, deadline),
+        )
+        .await
     }
 
     /// Compares the cluster's nodes with the addresses in `target`, and starts the changes that
@@ -184,12 +188,12 @@ impl Caller {
         deadline: Deadline,
     ) -> ChangeResult<scale::Plan> {
         let scale::Target { addresses, remove_only, lower_replication } = target;
-        let act = Act::new("Scale", Operate, CLUSTER).detail(format!(
+        let call = AdminCall::new("Scale", Operate, CLUSTER).detail(format!(
             "remove-only={remove_only} lower-replication={lower_replication} addresses={}",
             serde_json::json!(addresses)
         ));
         let scaling = self.broker().scale(target, is_validate_only, deadline);
-        self.perform(act.dry_run(is_validate_only), scaling).await
+        self.guard_audited(call.dry_run(is_validate_only), scaling).await
     }
 
     /// Starts moving the replicas of a shard.
@@ -203,9 +207,9 @@ impl Caller {
         deadline: Deadline,
     ) -> ChangeResult<()> {
         let nodes: Vec<u64> = to.iter().map(|node| node.get()).collect();
-        let act = Act::new("MoveReplicas", Operate, CLUSTER)
+        let call = AdminCall::new("MoveReplicas", Operate, CLUSTER)
             .detail(format!("shard {shard} to the nodes {nodes:?}"));
-        self.perform(act, self.broker().move_replicas(shard, to, deadline)).await
+        self.guard_audited(call, self.broker().move_replicas(shard, to, deadline)).await
     }
 
     /// Plans the moves that balance replicas over the nodes, with at most `at_once` of them in
@@ -219,8 +223,8 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> ChangeResult<Vec<MoveView>> {
-        let act = Act::new("Rebalance", Operate, CLUSTER).dry_run(is_validate_only);
-        self.audited(act, async {
+        let call = AdminCall::new("Rebalance", Operate, CLUSTER).dry_run(is_validate_only);
+        self.audited(call, async {
             self.require(Operate, CLUSTER).await?;
             if is_validate_only {
                 return self.broker().preview_rebalance().map_err(Guarded::Failed);
@@ -239,10 +243,10 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> ChangeResult<Vec<MoveView>> {
-        let act = Act::new("Rebalance", Operate, CLUSTER)
+        let call = AdminCall::new("Rebalance", Operate, CLUSTER)
             .detail("cancel the planned moves".to_owned())
             .dry_run(is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             self.require(Operate, CLUSTER).await?;
             if is_validate_only {
                 return Ok(self.broker().planned_moves());
@@ -263,10 +267,10 @@ impl Caller {
         deadline: Deadline,
     ) -> ChangeResult<FinalizedLevel> {
         let level = level.unwrap_or_else(|| self.broker().newest_level());
-        let act = Act::new("FinalizeLevel", Operate, CLUSTER)
+        let call = AdminCall::new("FinalizeLevel", Operate, CLUSTER)
             .detail(format!("level {level}"))
             .dry_run(is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             self.require(Operate, CLUSTER).await?;
             let broker = self.broker();
             if is_validate_only {

@@ -9,7 +9,7 @@ use quipu_runtime::Deadline;
 use quipu_types::erasure::Erasure;
 
 use super::Caller;
-use super::audit::{Act, Refusable};
+use super::audit::{AdminCall, Refusable};
 use crate::error::RouteError;
 
 impl Refusable for ErasureError {
@@ -51,11 +51,11 @@ impl Caller {
 
         let first_name =
             names.first().or_else(|| request.topics.first()).map_or("", String::as_str);
-        let mut act = Act::new("StartErasure", Action::Delete, first_name)
+        let mut call = AdminCall::new("StartErasure", Action::Delete, first_name)
             .dry_run(request.is_dry_run)
             .detail(format!("keys={} topics={}", request.keys.len(), names.join(",")));
         if let Some(ticket) = &request.ticket {
-            act = act.ticket(ticket);
+            call = call.ticket(ticket);
         }
 
         let starting = async {
@@ -65,7 +65,7 @@ impl Caller {
                 .begin(request, &topics?, self.principal(), &image, deadline)
                 .await
         };
-        self.audited(act, starting).await
+        self.audited(call, starting).await
     }
 
     /// One erasure, or all. Needs `describe` on each topic of an erasure. Cancel-safe.

@@ -18,7 +18,7 @@ use quipu_types::{
     MetadataVersion, NodeId, PartitionId, ShardId, TopicId, TopicName, dead_letters,
 };
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::dead_letters::is_named_for_dead_letters;
 use super::{CLUSTER, Caller, Credential, Rights, allowed_items, merge_results};
 use crate::error::RouteError;
@@ -262,9 +262,9 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<()> {
         let targets = positions.iter().map(|it| (it.partition, Some(it.offset)));
-        let act =
-            Act::new("ResetOffsets", Action::Reset, group).detail(self.partitions_text(targets));
-        self.audited(act, async {
+        let call = AdminCall::new("ResetOffsets", Action::Reset, group)
+            .detail(self.partitions_text(targets));
+        self.audited(call, async {
             self.require(Action::Reset, group).await.map_err(refused)?;
             let topics = positions.iter().map(|it| it.partition.topic).collect();
             self.require_topics(Action::Subscribe, topics).await?;
@@ -275,8 +275,8 @@ impl Caller {
 
     /// Deletes a group and its positions. Needs `forget`.
     pub async fn delete_group(&self, group: &str, deadline: Deadline) -> Result<()> {
-        let act = Act::new("DeleteGroup", Action::Forget, group);
-        self.audited(act, async {
+        let call = AdminCall::new("DeleteGroup", Action::Forget, group);
+        self.audited(call, async {
             self.require(Action::Forget, group).await.map_err(refused)?;
             self.groups().delete_group(group, deadline).await
         })
@@ -292,9 +292,9 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<Result<()>>> {
         let targets = partitions.iter().map(|partition| (*partition, None));
-        let act =
-            Act::new("DeleteOffsets", Action::Reset, group).detail(self.partitions_text(targets));
-        self.audited(act, async {
+        let call = AdminCall::new("DeleteOffsets", Action::Reset, group)
+            .detail(self.partitions_text(targets));
+        self.audited(call, async {
             self.require(Action::Reset, group).await.map_err(refused)?;
             let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
             let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;

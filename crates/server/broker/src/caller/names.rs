@@ -7,7 +7,7 @@ use quipu_access::{AccessError, Action};
 use quipu_runtime::Deadline;
 use quipu_types::TopicName;
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded, Rights};
 use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter};
@@ -119,8 +119,9 @@ impl Caller {
         topics: &[String],
         deadline: Deadline,
     ) -> Result<(), Guarded<AdminError>> {
-        let act = Act::new("SetAlias", Action::Create, name).detail(format!("topics {topics:?}"));
-        self.audited(act, async {
+        let call =
+            AdminCall::new("SetAlias", Action::Create, name).detail(format!("topics {topics:?}"));
+        self.audited(call, async {
             self.require(Action::Create, name).await?;
             self.refresh_metadata(deadline).await;
             let rights = self.rights()?;
@@ -144,8 +145,8 @@ impl Caller {
         name: &str,
         deadline: Deadline,
     ) -> Result<(), Guarded<AdminError>> {
-        let act = Act::new("DeleteAlias", Action::Delete, name);
-        self.perform(act, self.broker().delete_alias(name, deadline)).await
+        let call = AdminCall::new("DeleteAlias", Action::Delete, name);
+        self.guard_audited(call, self.broker().delete_alias(name, deadline)).await
     }
 
     /// Sets or removes the naming rule. Needs `operate`. Returns the existing topics that do not
@@ -160,11 +161,11 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<TopicName>, Guarded<AdminError>> {
         let detail = rule.clone().unwrap_or_else(|| "no rule".to_owned());
-        let act = Act::new("SetTopicNameRule", Action::Operate, CLUSTER)
+        let call = AdminCall::new("SetTopicNameRule", Action::Operate, CLUSTER)
             .detail(detail)
             .dry_run(is_validate_only);
         let setting = self.broker().set_name_rule(rule, is_validate_only, deadline);
-        let mut topics = self.perform(act, setting).await?;
+        let mut topics = self.guard_audited(call, setting).await?;
 
         // The change has succeeded, so a credential that has just ended only hides the topics.
         let Ok(rights) = self.rights() else { return Ok(Vec::new()) };

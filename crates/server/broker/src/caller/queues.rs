@@ -14,7 +14,7 @@ use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
 use quipu_types::queue::{self, Handling, QueueChange, SettleOutcome, Verdict};
 use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId};
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{Caller, Guarded, Rights};
 use crate::AdminError;
 use crate::error::{RouteError, not_leader};
@@ -104,8 +104,9 @@ impl Caller {
             self.broker().change_queue(request, deadline).await.map_err(Guarded::Failed)
         };
 
-        let act = Act::new(operation, queue_action, &request.name).detail(change_text(request));
-        self.audited(act.dry_run(request.is_validate_only), changing).await
+        let call =
+            AdminCall::new(operation, queue_action, &request.name).detail(change_text(request));
+        self.audited(call.dry_run(request.is_validate_only), changing).await
     }
 
     /// The queues that the caller may see, and the longest delay that a record of `topic` may have.
@@ -272,10 +273,13 @@ impl Caller {
         self.require_topic(Action::Publish, partition.topic).await?;
 
         let name = self.broker().topic_name(&partition.topic);
-        let act =
-            Act::new("CancelDelayed", Action::Publish, name.as_ref().map_or("", |it| it.as_str()))
-                .detail(self.partitions_text([(partition, Some(offset.get()))].into_iter()));
-        self.audited(act, self.broker().queues().cancel(partition, offset, deadline)).await
+        let call = AdminCall::new(
+            "CancelDelayed",
+            Action::Publish,
+            name.as_ref().map_or("", |it| it.as_str()),
+        )
+        .detail(self.partitions_text([(partition, Some(offset.get()))].into_iter()));
+        self.audited(call, self.broker().queues().cancel(partition, offset, deadline)).await
     }
 
     /// Waits until a record has left a queue. Needs `publish`, or the rights to describe the queue.

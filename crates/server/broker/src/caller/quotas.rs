@@ -53,7 +53,7 @@ impl Caller {
         let deadline = Deadline::after(self.clock(), timeout);
         for (limit, amount) in usage.charges() {
             // Boxed, so that it does not enlarge the future of every request.
-            Box::pin(self.meter(limit).take(amount, deadline)).await?;
+            Box::pin(self.meter(limit).wait_and_charge(amount, deadline)).await?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use quipu_runtime::Deadline;
 use quipu_types::TopicId;
 use serde::Deserialize;
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded};
 
 type Result<T> = std::result::Result<T, Guarded<RestoreError>>;
@@ -21,8 +21,9 @@ struct TopicInBackup {
     name: String,
 }
 
-fn restore_act(backup: &str, what: &str) -> Act {
-    Act::new("Restore", Action::Govern, CLUSTER).detail(format!("backup {backup}: {what:.1000}"))
+fn restore_call(backup: &str, what: &str) -> AdminCall {
+    AdminCall::new("Restore", Action::Govern, CLUSTER)
+        .detail(format!("backup {backup}: {what:.1000}"))
 }
 
 impl Caller {
@@ -43,9 +44,10 @@ impl Caller {
         let TopicInBackup { name: old_name } =
             serde_json::from_slice(&request.record).unwrap_or_default();
         let new_name = if request.name.is_empty() { &old_name } else { &request.name };
-        let act = restore_act(backup, &format!("topic {old_name} as {new_name}"))
+        let call = restore_call(backup, &format!("topic {old_name} as {new_name}"))
             .dry_run(request.is_validate_only);
-        self.perform(act, self.broker().restorer().restore_topic(backup, request, deadline)).await
+        self.guard_audited(call, self.broker().restorer().restore_topic(backup, request, deadline))
+            .await
     }
 
     /// Restores one part of a backup's settings. Returns the entries that were not restored,
@@ -60,7 +62,8 @@ impl Caller {
         self.deny_browser_token()?;
         let restoring =
             self.broker().restorer().restore_settings(backup, part, valid_tokens, deadline);
-        self.perform(restore_act(backup, "access, schemas, policies and names"), restoring).await
+        self.guard_audited(restore_call(backup, "access, schemas, policies and names"), restoring)
+            .await
     }
 
     /// Stores the next piece of a partition. It writes no audit record, because
@@ -83,9 +86,10 @@ impl Caller {
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<()> {
-        let act = restore_act(backup, &format!("{} positions of group {group}", positions.len()));
+        let call = restore_call(backup, &format!("{} positions of group {group}", positions.len()));
         let restorer = self.broker().restorer();
-        self.perform(act, restorer.restore_positions(backup, group, positions, deadline)).await
+        self.guard_audited(call, restorer.restore_positions(backup, group, positions, deadline))
+            .await
     }
 
     /// Opens these topics to clients, all at once, if all their partitions are complete.
@@ -95,7 +99,7 @@ impl Caller {
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<()> {
-        let act = restore_act(backup, &format!("finish {} topics", topics.len()));
-        self.perform(act, self.broker().restorer().finish(backup, topics, deadline)).await
+        let call = restore_call(backup, &format!("finish {} topics", topics.len()));
+        self.guard_audited(call, self.broker().restorer().finish(backup, topics, deadline)).await
     }
 }

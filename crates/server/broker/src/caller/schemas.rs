@@ -14,7 +14,7 @@ use quipu_types::schema::{
 };
 use quipu_types::{ErrorCode, OperationError};
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Rights};
 
 type Result<T> = std::result::Result<T, SchemaError>;
@@ -75,7 +75,7 @@ impl Caller {
             }
         }
 
-        self.audited(Act::new("RegisterSchema", Action::Create, &name), async {
+        self.audited(AdminCall::new("RegisterSchema", Action::Create, &name), async {
             rights.check(Action::Create, &name)?;
             if request.initial_compatibility.is_some() || request.initial_policy.is_some() {
                 let registry = self.broker().schemas().current_registry(deadline).await?;
@@ -217,9 +217,10 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<u32>> {
         let versions = at.map_or_else(|| "all versions".to_owned(), |at| format!("version {at}"));
-        let act = Act::new("DeleteSchemaVersions", Action::Delete, &permission_name(&subject))
-            .detail(format!("{versions}, permanently: {is_permanent}"));
-        self.audited(act, async {
+        let call =
+            AdminCall::new("DeleteSchemaVersions", Action::Delete, &permission_name(&subject))
+                .detail(format!("{versions}, permanently: {is_permanent}"));
+        self.audited(call, async {
             self.require(Action::Delete, &permission_name(&subject)).await?;
             self.broker().schemas().delete_versions(subject, at, is_permanent, deadline).await
         })
@@ -259,13 +260,13 @@ impl Caller {
         // Remove repeated keys, so that a request cannot inflate its audit record.
         reset = SchemaSettingKey::ALL.iter().copied().filter(|key| reset.contains(key)).collect();
         let name = subject.as_ref().map_or_else(|| format!("{PREFIX}*"), permission_name);
-        let act = Act::new("ChangeSchemaSettings", Action::Alter, &name).detail(format!(
+        let call = AdminCall::new("ChangeSchemaSettings", Action::Alter, &name).detail(format!(
             "set {}, reset {}",
             serde_json::json!(set),
             serde_json::json!(reset)
         ));
 
-        self.audited(act, async {
+        self.audited(call, async {
             match &subject {
                 Some(subject) => self.require(Action::Alter, &permission_name(subject)).await?,
                 None => self.require_prefix(Action::Alter, PREFIX).await?,

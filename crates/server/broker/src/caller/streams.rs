@@ -11,7 +11,7 @@ use quipu_types::stream::{Appended, Page, Write, page_bytes_max};
 use quipu_types::{Acks, PartitionId};
 
 use super::Caller;
-use super::audit::{Act, Refusable};
+use super::audit::{AdminCall, Refusable};
 use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
 use crate::streams::{ReadStream, WriteError};
@@ -41,8 +41,9 @@ impl Caller {
         }
 
         let store = self.broker().topic_name(&partition.topic);
-        let act = Act::new("DeleteStream", action, store.as_ref().map_or("", |it| it.as_str()));
-        self.audited(act.detail(write.stream().to_owned()), writing).await
+        let call =
+            AdminCall::new("DeleteStream", action, store.as_ref().map_or("", |it| it.as_str()));
+        self.audited(call.detail(write.stream().to_owned()), writing).await
     }
 
     /// Checks a write against the stream's current state, and appends it on the condition that no

@@ -8,7 +8,7 @@ use quipu_metadata::{ConfigKey, Origin, Setting, TopicRecord};
 use quipu_runtime::Deadline;
 use quipu_types::{Offset, TopicId};
 
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded, Rights, allowed_items, merge_results};
 use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter, TopicMissing};
@@ -37,13 +37,13 @@ impl Caller {
         let partitions = count_text(request.partitions);
         let replication = count_text(request.replication);
         let config = &request.config;
-        let act = Act::new("CreateTopic", Action::Create, &request.name)
+        let call = AdminCall::new("CreateTopic", Action::Create, &request.name)
             .detail(format!(
                 "partitions {partitions}, replication {replication}, settings {config:?}"
             ))
             .dry_run(request.is_validate_only);
 
-        self.audited(act, async {
+        self.audited(call, async {
             if request.assumed_name_rule.is_some() {
                 self.require(Action::Operate, CLUSTER).await?;
             }
@@ -76,8 +76,8 @@ impl Caller {
         expected_id: Option<TopicId>,
         deadline: Deadline,
     ) -> Result<TopicId, Guarded<AdminError>> {
-        let act = Act::new("DeleteTopic", Action::Delete, name);
-        self.perform(act, self.broker().delete_topic(name, expected_id, deadline)).await
+        let call = AdminCall::new("DeleteTopic", Action::Delete, name);
+        self.guard_audited(call, self.broker().delete_topic(name, expected_id, deadline)).await
     }
 
     /// Advances the log start of a partition and returns it. Needs `delete`.
@@ -91,9 +91,9 @@ impl Caller {
     ) -> Result<Offset, Guarded<DeleteRecordsError>> {
         let before =
             target.before.map_or_else(|| "its end".to_owned(), |offset| format!("offset {offset}"));
-        let act = Act::new("DeleteRecords", Action::Delete, &target.topic)
+        let call = AdminCall::new("DeleteRecords", Action::Delete, &target.topic)
             .detail(format!("partition {} before {before}", target.partition));
-        self.perform(act, self.broker().delete_records(target, deadline)).await
+        self.guard_audited(call, self.broker().delete_records(target, deadline)).await
     }
 
     /// Adds partitions, and returns once each has a serving leader. Needs `alter`.
@@ -105,10 +105,10 @@ impl Caller {
         request: &AddPartitions,
         deadline: Deadline,
     ) -> Result<GrownTopic, Guarded<AdminError>> {
-        let act = Act::new("AddPartitions", Action::Alter, &request.name)
+        let call = AdminCall::new("AddPartitions", Action::Alter, &request.name)
             .detail(format!("{} partitions", request.total))
             .dry_run(request.is_validate_only);
-        self.perform(act, self.broker().add_partitions(request, deadline)).await
+        self.guard_audited(call, self.broker().add_partitions(request, deadline)).await
     }
 
     /// Changes a topic's settings. Needs `alter`, `describe` on the subjects that the settings
@@ -121,10 +121,10 @@ impl Caller {
         request: &AlterTopic,
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
-        let act = Act::new("AlterTopic", Action::Alter, &request.name)
+        let call = AdminCall::new("AlterTopic", Action::Alter, &request.name)
             .detail(format!("set {:?}, reset {:?}", request.set, request.reset))
             .dry_run(request.is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             let broker = self.broker();
             let name = request.name.as_str();
             self.require(Action::Alter, name).await?;
@@ -259,10 +259,10 @@ impl Caller {
         request: &SetPolicy,
         deadline: Deadline,
     ) -> Result<PolicyDescription, Guarded<AdminError>> {
-        let act = Act::new("SetPolicy", Action::Alter, &request.pattern)
+        let call = AdminCall::new("SetPolicy", Action::Alter, &request.pattern)
             .detail(format!("settings {:?}", request.settings))
             .dry_run(request.is_validate_only);
-        self.audited(act, async {
+        self.audited(call, async {
             let ticket_rule = request.settings.get(ConfigKey::RequireTicket.name());
             self.require_for_policy(&request.pattern, ticket_rule, deadline).await?;
             self.broker().set_policy(request, deadline).await.map_err(Guarded::Failed)
@@ -280,8 +280,8 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> Result<PolicyDescription, Guarded<AdminError>> {
-        let act = Act::new("DeletePolicy", Action::Alter, pattern).dry_run(is_validate_only);
-        self.audited(act, async {
+        let call = AdminCall::new("DeletePolicy", Action::Alter, pattern).dry_run(is_validate_only);
+        self.audited(call, async {
             self.require_for_policy(pattern, None, deadline).await?;
             self.broker()
                 .delete_policy(pattern, is_validate_only, deadline)

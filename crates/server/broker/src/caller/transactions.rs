@@ -14,7 +14,7 @@ use quipu_types::{
 };
 
 use super::Caller;
-use super::audit::Act;
+use super::audit::AdminCall;
 use super::groups::{Result, refused};
 use crate::error::RouteError;
 
@@ -151,7 +151,7 @@ impl Caller {
 
     /// Aborts the open transaction of an id. Needs `reset`.
     pub async fn abort_transaction(&self, id: &str, deadline: Deadline) -> Result<()> {
-        self.audited(Act::new("AbortTransaction", Action::Reset, id), async {
+        self.audited(AdminCall::new("AbortTransaction", Action::Reset, id), async {
             self.require(Action::Reset, id).await.map_err(refused)?;
             self.groups().abort_transaction(id, deadline).await
         })

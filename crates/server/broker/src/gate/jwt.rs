@@ -9,7 +9,7 @@ use quipu_security::issuer_keys::FetchFailure;
 use quipu_security::jwts::{Accepted, JwtFailure};
 use quipu_types::health::WarningKind;
 
-use super::{CONFIRM_WAIT, Failure, Gate, Login, NodeWarning, Reason};
+use super::{CONFIRM_TIMEOUT, Failure, Gate, Login, NodeWarning, Reason};
 
 fn reserved_prefix_message(issuer: &str) -> String {
     format!(
@@ -106,7 +106,7 @@ impl Gate {
 
         // The issuer may have been added or changed a moment ago through another node.
         if let Err(JwtFailure::UnknownIssuer(why) | JwtFailure::Invalid(why)) = &result {
-            let deadline = Deadline::after(broker.clock(), CONFIRM_WAIT);
+            let deadline = Deadline::after(broker.clock(), CONFIRM_TIMEOUT);
             let is_confirmed = broker.node.confirm_image(deadline).await;
             let newer_directory = Arc::clone(&broker.image().access);
             if newer_directory.issuers != directory.issuers {

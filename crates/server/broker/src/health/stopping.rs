@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::Broker;
 
 /// How long the check waits for the nodes to send their [`Report`].
-const REPORT_WAIT: Duration = Duration::from_secs(2);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The nodes of a set of voters, each with whether its replica keeps up with the leader.
 type Voters = Vec<(NodeId, bool)>;
@@ -268,7 +268,7 @@ impl Broker {
 
     async fn collect_stop_reports(&self, image: &Image) -> Reports {
         let consensus = &self.node.consensus;
-        let deadline = Deadline::after(self.clock(), REPORT_WAIT);
+        let deadline = Deadline::after(self.clock(), REPORT_TIMEOUT);
         let request_report =
             |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
         let responses = join_all(image.nodes.keys().map(request_report)).await;

@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for querying another node whether a partition is open there.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`Broker::wait_opened`] waits.
-const OPEN_WAIT: Duration = Duration::from_secs(2);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Broker {
     /// Waits briefly until the new partitions among these are open, if this node leads them.
@@ -22,7 +22,7 @@ impl Broker {
     /// A client can learn of a partition before it is open. If its first batch were rejected and its
     /// second stored, a producer without sequence numbers would reorder them.
     pub async fn wait_opened(&self, partitions: &[PartitionId]) {
-        let deadline = Deadline::after(self.clock(), OPEN_WAIT);
+        let deadline = Deadline::after(self.clock(), OPEN_TIMEOUT);
         while !deadline.is_past(self.clock()) {
             let known = Known { image: self.image(), is_confirmed: false };
             if !partitions.iter().any(|partition| self.is_opening(&known, *partition)) {

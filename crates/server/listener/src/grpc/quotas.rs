@@ -15,11 +15,11 @@ use super::context::Context;
 use super::error_map;
 
 /// How long a call may wait for a quota.
-const CALL_WAIT: Duration = Duration::from_secs(1);
+const CALL_QUOTA_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the next request of a stream may wait for a quota before the stream fails. It is well
 /// below the time after which clients abandon a silent stream, so that they receive the quota error
 /// instead of timing out.
-const STREAM_WAIT: Duration = Duration::from_secs(5);
+const STREAM_QUOTA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until the caller's quota admits a call whose request has `bytes`.
 pub(super) async fn admit_call(
@@ -28,9 +28,11 @@ pub(super) async fn admit_call(
     bytes: usize,
 ) -> Result<(), Throttled> {
     match usage {
-        operation::Usage::Requests => caller.throttle(Usage::Other, CALL_WAIT).await,
-        operation::Usage::Fetch => caller.throttle(Usage::Fetch, CALL_WAIT).await,
-        operation::Usage::Produce => caller.throttle(Usage::Publish(bytes), CALL_WAIT).await,
+        operation::Usage::Requests => caller.throttle(Usage::Other, CALL_QUOTA_TIMEOUT).await,
+        operation::Usage::Fetch => caller.throttle(Usage::Fetch, CALL_QUOTA_TIMEOUT).await,
+        operation::Usage::Produce => {
+            caller.throttle(Usage::Publish(bytes), CALL_QUOTA_TIMEOUT).await
+        }
         operation::Usage::Exempt => Ok(()),
     }
 }
@@ -49,7 +51,7 @@ pub(super) fn throttled<R: prost::Message + 'static>(
         if let Ok(request) = &next
             && context.caller.has_quotas()
         {
-            let admission = context.caller.throttle(usage(request), STREAM_WAIT);
+            let admission = context.caller.throttle(usage(request), STREAM_QUOTA_TIMEOUT);
             if let Err(throttled) = context.memory.wait_for(request.encoded_len(), admission).await
             {
                 next = Err(error_map::status(&throttled));

@@ -25,7 +25,7 @@ use super::quotas;
 use crate::metrics;
 
 /// How long in-flight requests may take to complete once the node is stopping.
-const STOP_WAIT: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of slots with which a connection limits its in-flight requests. A Produce request
 /// takes at least one until its response has been written. Any other request takes all, and
 /// therefore runs alone.
@@ -62,7 +62,7 @@ pub(super) async fn serve(
 
     let stop_timeout = async {
         stopping.cancelled().await;
-        tokio::time::sleep(STOP_WAIT).await;
+        tokio::time::sleep(STOP_TIMEOUT).await;
     };
 
     // Dropping `serving` in the middle of a request is safe, because the connection ends with it.

@@ -23,10 +23,10 @@ use crate::memory::{RequestMemory, RequestPermit};
 
 /// How long a connection may be without a request. It is Kafka's default, and clients close their
 /// idle connections a minute earlier.
-pub(super) const IDLE_WAIT: Duration = Duration::from_secs(600);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the node waits for the start of a frame, and again for the rest of it. Time spent
 /// waiting for memory does not count.
-pub(super) const FRAME_WAIT: Duration = Duration::from_secs(30);
+pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes of a frame that are read before memory is reserved.
 const START_BYTES_MAX: usize = 64 << 10;
 /// The divisor for the quota of one IP address: its large frames may hold the node's request memory
@@ -116,8 +116,8 @@ pub(super) struct StartedFrame {
 pub(super) async fn start(
     socket: &mut (impl AsyncBufRead + Unpin),
 ) -> Result<StartedFrame, Closed> {
-    let Ok(first_read) = timeout(IDLE_WAIT, socket.fill_buf()).await else {
-        return Err(Closed::Idle(IDLE_WAIT));
+    let Ok(first_read) = timeout(IDLE_TIMEOUT, socket.fill_buf()).await else {
+        return Err(Closed::Idle(IDLE_TIMEOUT));
     };
     // Between requests, a reset of the connection is as normal an end as the end of the stream.
     if matches!(first_read, Ok([]) | Err(_)) {
@@ -204,7 +204,7 @@ impl StartedFrame {
 async fn with_frame_timeout<T>(
     reading: impl Future<Output = Result<T, Closed>>,
 ) -> Result<T, Closed> {
-    timeout(FRAME_WAIT, reading).await.unwrap_or(Err(Closed::TimedOut(FRAME_WAIT)))
+    timeout(FRAME_TIMEOUT, reading).await.unwrap_or(Err(Closed::TimedOut(FRAME_TIMEOUT)))
 }
 
 #[cfg(test)]
@@ -247,10 +247,10 @@ mod tests {
     async fn a_silent_client_is_closed_after_the_timeout_of_its_state() {
         let whole = frame(100_000);
         for (sent, wait, reason) in [
-            (0, IDLE_WAIT, "idle"),
-            (1, FRAME_WAIT, "timeout"),
-            (5_000, FRAME_WAIT, "timeout"),
-            (99_000, FRAME_WAIT, "timeout"),
+            (0, IDLE_TIMEOUT, "idle"),
+            (1, FRAME_TIMEOUT, "timeout"),
+            (5_000, FRAME_TIMEOUT, "timeout"),
+            (99_000, FRAME_TIMEOUT, "timeout"),
         ] {
             let (mut client, socket) = duplex(whole.len());
             client.write_all(&whole[..sent]).await.unwrap();

@@ -25,7 +25,7 @@ pub(super) const JAVA: &str = "apache-kafka-java";
 /// Maximum number of topics that one request creates. The client retries for the others.
 pub(super) const CREATED_TOPICS_MAX: usize = 100;
 /// How long a request waits for the topics that it creates. The client retries after that.
-const CREATE_WAIT_MS: i32 = 1_000;
+const CREATE_TIMEOUT_MS: i32 = 1_000;
 
 /// The workarounds that the client of a connection needs.
 #[derive(Clone, Copy)]
@@ -231,7 +231,7 @@ async fn create_missing_topics(
     call: &Call<'_>,
     topics: &[Result<TopicView, TopicMissing>],
 ) -> HashMap<String, Result<(), Guarded<AdminError>>> {
-    let deadline = call.deadline(CREATE_WAIT_MS);
+    let deadline = call.deadline(CREATE_TIMEOUT_MS);
     let mut creations = Vec::new();
     for topic in topics {
         if let Err(TopicMissing::Name { name, error }) = topic

@@ -13,7 +13,7 @@ use super::frame::StartedFrame;
 
 /// How long a Fetch may wait for a quota before it gets an empty response. Some clients send their
 /// heartbeats over the same connection.
-const FETCH_WAIT: Duration = Duration::from_secs(1);
+const FETCH_QUOTA_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long any other request may wait before its connection is closed. Clients abandon a request
 /// after 30 s, and a request that they have abandoned must not use their quota.
 const MUTE_MAX: Duration = Duration::from_secs(20);
@@ -83,7 +83,7 @@ pub(super) async fn admit(
         return Ok(None);
     }
 
-    match caller.throttle(usage, FETCH_WAIT).await {
+    match caller.throttle(usage, FETCH_QUOTA_TIMEOUT).await {
         Ok(()) => Ok(None),
         Err(Throttled { pause, .. }) => {
             Ok(Some(FetchResponse { throttle_time_ms: millis(pause), ..Default::default() }))

@@ -11,7 +11,7 @@ use super::address::Address;
 use super::config_map::{self, Meaning, NodeFacts, TOPIC_SETTINGS};
 use super::connection::IN_FLIGHT_MAX;
 use super::env::Config;
-use super::frame::{FRAME_WAIT, IDLE_WAIT};
+use super::frame::{FRAME_TIMEOUT, IDLE_TIMEOUT};
 use super::metadata::CREATED_TOPICS_MAX;
 
 const INTRODUCTION: &str = "# Kafka protocol
@@ -159,8 +159,8 @@ fn limits() -> String {
         limits::FETCH_WAIT_MS_MAX / 1_000,
         ByteCount::new(limits::FETCH_RESPONSE_BYTES_MAX as u64),
         limits::REQUEST_PARTITIONS_MAX,
-        FRAME_WAIT.as_secs(),
-        IDLE_WAIT.as_secs() / 60,
+        FRAME_TIMEOUT.as_secs(),
+        IDLE_TIMEOUT.as_secs() / 60,
     )
 }
 

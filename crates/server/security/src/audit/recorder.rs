@@ -227,13 +227,13 @@ impl Recorder {
     /// With `audit.when-full = refuse`, flushes a record that an administrative call starts, and
     /// rejects the call if that fails. After a crash or with a full disk, the log may then lack the
     /// call's outcome, but it shows that the call was made. Cancel-safe.
-    pub async fn announce(self: &Arc<Self>, act: &Record) -> Result<(), AccessError> {
+    pub async fn record_start(self: &Arc<Self>, call: &Record) -> Result<(), AccessError> {
         if self.config.when_full != WhenFull::Refuse {
             return Ok(());
         }
 
-        let detail = format!("started: {:.8000}", act.detail.as_deref().unwrap_or_default());
-        let record = Record { detail: Some(detail), ..act.clone() };
+        let detail = format!("started: {:.8000}", call.detail.as_deref().unwrap_or_default());
+        let record = Record { detail: Some(detail), ..call.clone() };
         let now = self.now();
         let storing = self.with_spool(move |spool| {
             spool.append(vec![record], now)?;

@@ -23,7 +23,7 @@ const WRITE_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a requested flush, and of the report of a head.
-const FLUSH_WAIT: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of the cluster's audit log.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl AuditLog {
         node.on_call(calls::AUDIT_FLUSH, move |_, _| {
             let log = weak.upgrade().ok_or("the node is shutting down");
             async move {
-                let is_flushed = log?.flush(FLUSH_WAIT).await;
+                let is_flushed = log?.flush(FLUSH_TIMEOUT).await;
                 if !is_flushed {
                     return Err("the flush did not complete".to_owned());
                 }
@@ -150,7 +150,7 @@ impl AuditLog {
     /// Requests a flush from every node, and returns the nodes that did not complete it.
     async fn flush_all_nodes(&self, deadline: Deadline) -> Vec<NodeId> {
         let consensus = &self.node.consensus;
-        let deadline = deadline.earlier(Deadline::after(&self.node.clock, FLUSH_WAIT));
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, FLUSH_TIMEOUT));
         let nodes: Vec<NodeId> = self.node.image().nodes.keys().copied().collect();
         let flushes = nodes.into_iter().map(|node| async move {
             let is_flushed = consensus.is_alive(node)
@@ -253,6 +253,6 @@ async fn run_shipper(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
 async fn run_head_reporter(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     loop {
         tokio::time::sleep(recorder.config.interval).await;
-        log.report_heads(&recorder, Deadline::after(&log.node.clock, FLUSH_WAIT)).await;
+        log.report_heads(&recorder, Deadline::after(&log.node.clock, FLUSH_TIMEOUT)).await;
     }
 }

@@ -18,7 +18,7 @@ use crate::producer_id;
 const PARTITIONS: usize = 12;
 const RETENTION_MS: u64 = 400 * 24 * 3_600_000;
 /// Timeout of one attempt to append a batch to the topic `__audit`.
-const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first field of the response to `AUDIT_APPEND` if the batch is stored. Otherwise it is an
 /// error code, and the message follows.
 const STORED: u32 = 0;
@@ -74,7 +74,7 @@ impl Producer {
 impl Appender {
     /// Makes one attempt. After an error, the next call must have the same lines.
     pub(super) async fn append(&mut self, node: &Node, lines: &[Bytes]) -> Result<(), String> {
-        let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
+        let deadline = Deadline::after(&node.clock, ATTEMPT_TIMEOUT);
         if node.image().audit_topic().is_none() {
             create_topic(node, deadline).await?;
         }
@@ -120,7 +120,7 @@ pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
     let batch = ValidatedBatch::parse(batch).map_err(|error| error.to_string())?;
     let topic = node.image().audit_topic().ok_or("the topic is not known here yet")?.id;
 
-    let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
+    let deadline = Deadline::after(&node.clock, ATTEMPT_TIMEOUT);
     let result = produce(PartitionId::new(topic, partition), batch, deadline).await;
 
     Ok(match result {

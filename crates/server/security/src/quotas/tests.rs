@@ -34,7 +34,7 @@ impl Node {
     /// Publishes with a timeout of 5 s, and returns the whole seconds that it took.
     async fn publish(&self, user: &str, bytes: u64) -> Result<u64, Throttled> {
         let (begun, deadline) = (Instant::now(), Deadline::after(&self.clock, 5 * SECOND));
-        self.meter(user, Limit::Publish).take(bytes, deadline).await?;
+        self.meter(user, Limit::Publish).wait_and_charge(bytes, deadline).await?;
         Ok(begun.elapsed().as_secs())
     }
 }
@@ -112,7 +112,7 @@ async fn many_principals_leave_bounded_state_and_no_debt_is_forgotten() {
         node.publish(&user, 200).await.unwrap();
         node.publish(&user, 1).await.unwrap();
     }
-    assert!(node.accounts.table.lock().accounts.len() <= 2 * SWEEP_MIN);
+    assert!(node.accounts.table.lock().accounts.len() <= 2 * EVICTION_THRESHOLD_MIN);
     assert_eq!(node.accounts.labelled.lock().len(), LABELS_MAX);
     assert!(node.publish("debtor", 1).await.is_err());
 }

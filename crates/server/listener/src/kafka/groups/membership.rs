@@ -25,7 +25,7 @@ const JOIN_WITH_SKIP: i16 = 9;
 /// The first version of LeaveGroup with a list of members.
 const LEAVE_BATCHED: i16 = 3;
 /// The length of a generated id's suffix: a hyphen and 128 bits in hexadecimal.
-const ID_SUFFIX_BYTES: usize = 33;
+const ID_SUFFIX_BYTES: usize = "-".len() + 2 * size_of::<u128>();
 
 pub(in crate::kafka) async fn join_group(
     call: &Call<'_>,
