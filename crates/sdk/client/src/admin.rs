@@ -40,7 +40,7 @@ pub use groups::{GroupDescription, GroupMember, GroupOffset, GroupPartition};
 pub use levels::FinalizedLevel;
 pub use nodes::{NodeChange, ReplicaMove, ScalePlan, ScaleRequest};
 pub use offsets::{OffsetAt, OffsetFound};
-// Messages that callers can use as they are.
+// Protobuf messages that need no conversion, and are therefore part of this crate's API.
 pub use quipu_proto::v1::access_change::Change as AccessChange;
 pub use quipu_proto::v1::{
     Alias, Approval, AuditHead, ConfigEntry, DescribeAuditResponse as AuditDescription,
@@ -359,7 +359,8 @@ impl Admin {
     }
 }
 
-/// The description in a response, or the error that it carries. That error names no address.
+/// Unwraps the topic description of a response, or returns the error that the description carries.
+/// The error's address is empty, because the responding node is not known here.
 fn require_description(topic: Option<v1::TopicDescription>) -> Result<v1::TopicDescription> {
     let mut topic = topic.ok_or_else(|| Error::invalid("the response has no description"))?;
     match topic.error.take() {

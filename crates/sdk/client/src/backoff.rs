@@ -7,7 +7,8 @@ use std::time::Duration;
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// The longest pause. It is short, so that a client notices a new leader soon after an election.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Enough to reach the longest pause, and few enough that the factor cannot overflow.
+/// Maximum number of times that the first pause is doubled. It is enough to reach `PAUSE_MAX`, and
+/// keeps the factor from overflowing.
 const DOUBLINGS_MAX: u32 = 10;
 
 /// The number of consecutive redirects that are followed without a pause.

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::Result;
 
-/// How long a value is used.
+/// How long a cached value is used before it is looked up again.
 const LIFETIME: Duration = Duration::from_secs(5);
 
 type Cell<V> = Arc<OnceCell<Result<V>>>;
@@ -38,8 +38,9 @@ impl<V> Entry<V> {
 }
 
 impl<K: Ord + Clone, V> Cache<K, V> {
-    /// Applies `check` to the value of `key`. Concurrent callers share one `look_up`. If the result
-    /// is an error, and the lookup started before this call, the lookup is repeated.
+    /// Applies `check` to the cached value of `key`, or to a new one from `look_up`. Concurrent
+    /// callers share one lookup. If a lookup that started before this call fails, or `check`
+    /// rejects its value, it may be out of date, so the lookup is repeated.
     pub(crate) async fn check<T, F: Future<Output = Result<V>>>(
         &self,
         key: &K,

@@ -100,7 +100,8 @@ struct Attempt<'a> {
     class: Class,
     timeout: Duration,
     request: &'a dyn AnyRequest,
-    /// The client's timeout, if the node is to know it.
+    /// The client's timeout, from which the timeout field of the request is derived. With `None`,
+    /// the request is sent unchanged.
     stated_timeout: Option<Duration>,
 }
 
@@ -190,14 +191,16 @@ impl Shared {
             may_have_effect |= error.effect() == Effect::Unknown;
             // The rejection of a retry says nothing about the effect of the earlier attempts.
             let error = if may_have_effect { error.with_unknown_effect() } else { error };
-            // A retry would carry the same member epoch.
+            // `STALE_MEMBER_EPOCH` is final here, because a retry would repeat the stale epoch.
             let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
             if is_stale || (may_have_effect && !call.is_repeatable) {
                 return Err(error);
             }
 
-            // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
-            // request precedes it, so the response may be that of a proxy that has no route yet.
+            // "Unimplemented" normally means that the node runs an older release. That cannot be
+            // assumed for `Target::Node`, a coordinator or a leader: no metadata request has just
+            // reached the address, so the response may come from a proxy that has no route yet.
+            // That call is retried as usual.
             let is_unimplemented =
                 error.is_unimplemented() && !matches!(call.target, Target::Node(_));
             let pause = match error.retry() {
@@ -363,9 +366,10 @@ impl Shared {
         original_target.clone()
     }
 
-    /// A live node that has none of these addresses.
+    /// A live node whose address is not in `addresses`.
     fn live_node_except(&self, addresses: &BTreeSet<String>) -> Option<NodeId> {
-        // The node may have died since the last refresh.
+        // The chosen node may have died since the last refresh, so update the view for the next
+        // attempt.
         self.want_refresh();
         let view = self.view.load();
         view.live_nodes()
@@ -399,7 +403,7 @@ impl Call {
         *self.node.borrow()
     }
 
-    /// Resolves when an attempt goes to another node than this one.
+    /// Resolves when an attempt goes to a node other than `node`.
     pub(crate) async fn moved_from(&self, node: NodeId) {
         let mut latest = self.node.subscribe();
         latest.wait_for(|it| *it != Some(node)).await.expect("the call has the sender");

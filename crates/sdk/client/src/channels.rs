@@ -25,8 +25,8 @@ use crate::error::{Mismatch, TransportErrorKind};
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
 
-/// The number of streams or long polls on one connection. A node allows 256 concurrent calls, and
-/// any further call would wait behind them. The rest is for short calls.
+/// Maximum number of streams or long polls on one connection. A node allows 256 concurrent calls
+/// per connection, and makes any further call wait. The difference is left for short calls.
 const LONG_CALLS_MAX: usize = 200;
 
 /// The index of the connection that short calls use.
@@ -42,11 +42,12 @@ pub(crate) enum Class {
     Control,
     Produce,
     Fetch,
-    /// Unary calls that wait.
+    /// Unary calls that the node keeps open until something happens or their wait ends.
     LongPoll,
 }
 
-/// A connection is driven by the runtime that opened it, so the background runtime has its own.
+/// The key of the connection pool. A connection is driven by the runtime that opened it, so the
+/// background runtime needs its own connections to work while the application's threads block.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Key {
     address: String,
@@ -70,7 +71,8 @@ pub(crate) struct Channels {
     slots: Mutex<HashMap<(NodeId, Class), Vec<Slot>>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
-    /// Set while no node of that cluster responds, but a node of another cluster does.
+    /// The error that [`Self::check_not_replaced`] returns. It is set while no node of `cluster`
+    /// responds, but a node of another cluster does.
     replacement_error: Mutex<Option<Error>>,
 }
 
@@ -99,7 +101,9 @@ impl Channels {
         self.transport.topic_changes()
     }
 
-    /// The longest wait of a call to a queue.
+    /// The longest wait of one long poll on a queue, in milliseconds. With the in-memory test
+    /// broker it is practically unlimited, so that a test can skip days of paused time without
+    /// polling.
     pub(crate) fn long_poll_ms(&self) -> u32 {
         let is_in_process = self.topic_changes().is_some();
         if is_in_process { u32::MAX } else { QUEUE_WAIT_MS_MAX }
@@ -162,8 +166,9 @@ impl Channels {
         };
         let response = match result {
             Ok(response) => response,
-            // The exception is a port that requires TLS. It gives its reason only to the first call
-            // and closes the connection, so the next call may see only that it is closed.
+            // A TLS mismatch is the only failure that is not ignored. A port that requires TLS
+            // gives its reason only to the first call and closes the connection, so the next call
+            // may see only that it is closed.
             Err(status) if status.code() == Code::PermissionDenied => {
                 let error = Error::from_status(&status, "call", address);
                 return if error.is_about_tls() { Err(error) } else { Ok(()) };
@@ -189,7 +194,8 @@ impl Channels {
         Err(Error::unreachable(address, &mismatch))
     }
 
-    /// Records the result of a request for metadata. `failures` is empty if any address responded.
+    /// Records that a metadata request has failed at every address. If any of those addresses now
+    /// belongs to another cluster, this client's cluster counts as replaced.
     pub(crate) fn note_failures(&self, failures: &[(String, Error)]) {
         *self.replacement_error.lock() = failures.iter().find_map(|(address, error)| {
             let Error::Transport(error) = error else { return None };
@@ -201,7 +207,8 @@ impl Channels {
         });
     }
 
-    /// Fails if another cluster has replaced this client's, for which a consumer would wait forever.
+    /// Fails if another cluster now responds at the addresses of this client's cluster. Callers
+    /// that retry through outages check this, because they would otherwise wait forever.
     pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
         self.replacement_error.lock().clone().map_or(Ok(()), Err)
     }
@@ -243,7 +250,7 @@ pub(crate) fn send_bytes(
 ) -> BoxFuture<'static, Result<Bytes, Status>> {
     let mut grpc = with_limits!(Grpc::new(channel));
     let path = PathAndQuery::from_static(path);
-    // A `Channel` is always ready.
+    // There is no need to wait for readiness first, because a `Channel` is always ready.
     Box::pin(async move {
         let response = grpc.unary(Request::new(request), path, BytesCodec).await?;
         Ok(response.into_inner())

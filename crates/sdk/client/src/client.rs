@@ -59,7 +59,7 @@ pub struct ClientBuilder {
     servers: String,
     service: String,
     settings: Settings,
-    /// `None` means the settings in the environment.
+    /// The TLS files and the token. With `None`, [`Security::from_env`] is used.
     security: Option<Security>,
     cluster_id: Option<String>,
     /// How long [`Self::connect`] retries while no node responds.
@@ -217,8 +217,8 @@ impl Client {
         Streams { shared: self.shared.clone() }
     }
 
-    /// The time from which delays count. It is that of the system clock, except that the clients of
-    /// `quipu-test-broker` follow a test's paused time.
+    /// The current time, from which the due time of a delayed record is computed. It is that of the
+    /// system clock, except that the clients of `quipu-test-broker` follow a test's paused time.
     #[must_use]
     pub fn now(&self) -> TimestampMs {
         self.shared.channels.now()

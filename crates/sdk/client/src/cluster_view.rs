@@ -26,7 +26,8 @@ const UNKNOWN_REPORTS_MAX: u8 = 3;
 /// limited, because the nodes that do respond may be the ones that are partitioned from the
 /// cluster.
 const UNRESPONSIVE_BACKOFF: Duration = Duration::from_secs(10);
-/// How long after a metadata version arrived an older response may still be in flight.
+/// How long after a new metadata version has arrived a response with an older version may still be
+/// in flight. Within this time, an older response is not taken as evidence of a restore.
 const OVERTAKEN_FOR: Duration = Duration::from_secs(2);
 
 /// Whether a client reaches its cluster. See [`crate::Client::connection_state`].
@@ -47,7 +48,7 @@ pub(crate) struct View {
     /// The metadata version of the newest response. Responses with older versions come from lagging
     /// nodes, unless the cluster was restored.
     version: u64,
-    /// When that version first arrived.
+    /// When `version` first arrived.
     version_at: Option<Instant>,
     pub(crate) nodes: BTreeMap<NodeId, String>,
     /// Nodes that a majority of the cluster cannot reach.
@@ -127,7 +128,8 @@ pub(crate) struct ClusterView {
     bootstrap: Vec<String>,
     /// Addresses to use instead of those that the nodes advertise.
     pub(crate) node_addresses: std::sync::OnceLock<BTreeMap<String, String>>,
-    /// How far the cluster's time was ahead of this process's at the first response.
+    /// By how many milliseconds the cluster's clock was ahead of this process's clock, at the first
+    /// response that had a time.
     pub(crate) ahead_ms: std::sync::OnceLock<i64>,
     /// The round-robin index of the node to query next.
     rotation: AtomicUsize,
@@ -240,7 +242,8 @@ impl ClusterView {
         }
     }
 
-    /// Records the best response to a request for metadata, and warns once if it may be stale.
+    /// Records whether the metadata in use came from an isolated node, and may therefore be stale.
+    /// Warns when that starts to be the case.
     pub(crate) fn note_source(&self, address: &str, is_isolated: bool) {
         let was_isolated = std::mem::replace(&mut self.contacts().is_isolated, is_isolated);
         if is_isolated && !was_isolated {
@@ -292,7 +295,7 @@ impl ClusterView {
     /// the next in round-robin order.
     pub(crate) fn any_node(&self) -> Option<NodeId> {
         let latest_address = self.contacts().latest_address.clone();
-        // The rotation advances in either case.
+        // Call this even if `latest_address` is used, because it advances the rotation.
         let next_node = self.next_node();
         latest_address.and_then(|address| self.view.load().node_at(&address)).or(next_node)
     }
@@ -330,7 +333,8 @@ impl ClusterView {
                 return;
             }
             if response.version < view.version {
-                // Partitions that were added after the restored state no longer exist.
+                // The cluster was restored to an earlier state, in which a topic may have fewer
+                // partitions. Merging never removes partitions, so drop the cached topics first.
                 view.topics.retain(|name, _| response.topics.iter().all(|it| *it.name != **name));
             }
             if response.version != view.version {
@@ -454,8 +458,8 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, live_nodes: 
     let has_error =
         |code: ErrorCode| topic.error.as_ref().is_some_and(|error| error.name == code.name());
 
-    // These two errors do not show what the name stands for. Otherwise it is not an alias any more,
-    // because a node never lists an alias among the topics.
+    // A node never lists an alias among the topics, so this name is no longer an alias. The
+    // exceptions are the two errors below, with which the node has not resolved the name at all.
     let is_undecided =
         has_error(ErrorCode::ControllerUnavailable) || has_error(ErrorCode::CredentialExpired);
     if !is_undecided {

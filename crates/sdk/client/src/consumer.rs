@@ -180,7 +180,8 @@ impl Consumer {
     /// # }
     /// ```
     pub fn nack(&mut self, message: Message) {
-        // An acknowledgement waits for the earlier messages of its partition, so they come first.
+        // Keep the messages of a partition in offset order. `Message::ack` waits for all earlier
+        // messages, so it would hang if a later message were delivered first.
         let is_later = |other: &Message| {
             other.offset > message.offset
                 && other.partition == message.partition
@@ -380,7 +381,7 @@ impl Stream for Consumer {
         }
 
         if self.must_rejoin {
-            // If the channel is full, the next poll sends the command.
+            // If the channel is full, `must_rejoin` stays set, and the next poll retries.
             let is_sent = self.commands.try_send(Command::Rejoin).is_ok();
             self.must_rejoin = !is_sent;
         }

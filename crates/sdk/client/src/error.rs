@@ -386,7 +386,8 @@ impl Error {
                 error.effect = Effect::Unknown;
                 Self::Timeout(Arc::new(error))
             }
-            // These errors have no field for the effect, so they are wrapped in one that has.
+            // The remaining variants have no field for the effect, so wrap them in a
+            // `TimeoutError`, which has one.
             other @ (Self::Connect(_)
             | Self::OffsetOutOfRange(_)
             | Self::NoPosition(_)

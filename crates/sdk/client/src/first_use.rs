@@ -12,14 +12,16 @@ use crate::error::{ServerError, TimeoutError};
 use crate::shared::Shared;
 use crate::{Error, Result};
 
-/// The policies' `auto-create` for the topic that a lookup did not find, if they have that key.
+/// Reads the policies' setting `auto-create` from the `UNKNOWN_TOPIC` error of a lookup. `None` if
+/// the error does not have it, for example because no policy sets it for the topic.
 pub fn auto_create(error: &Error) -> Option<bool> {
     let Error::Server(error) = error else { return None };
     error.fields.get("auto_create")?.parse().ok()
 }
 
 impl Shared {
-    /// Creates a topic, unless another publisher is faster.
+    /// Creates a topic and returns its metadata. It also succeeds if another publisher has just
+    /// created the topic.
     pub(crate) async fn create_missing(
         &self,
         request: v1::CreateTopicRequest,
@@ -36,7 +38,8 @@ impl Shared {
         // A repetition fails with `TOPIC_EXISTS`, which counts as a success below.
         let is_repeatable = true;
         let call = Call::new(action, Target::Any, is_repeatable);
-        // The topic may exist after an error, but no event was sent.
+        // The caller is publishing, so the effect of an error refers to its event, and not to the
+        // topic. The topic may have been created, but the event was certainly not sent.
         let effect = Effect::None;
         match self.retry(&call, request.clone()).await {
             Ok(_) => tracing::info!(topic = name, "created a missing topic"),

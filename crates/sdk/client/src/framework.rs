@@ -26,7 +26,8 @@ pub async fn topic(client: &Client, name: &str) -> Result<Arc<Topic>> {
     client.shared.written_topic(name).await
 }
 
-/// Fails if the cached topic of this name has another id, so that earlier offsets do not apply.
+/// Fails if the cached topic `name` does not have the id `id`. The topic was then deleted and
+/// created again, so the caller's offsets do not apply to it.
 pub async fn check_topic(client: &Client, name: &str, id: TopicId) -> Result<()> {
     if Box::pin(client.shared.topic(name)).await?.id == id {
         return Ok(());
@@ -54,12 +55,13 @@ pub fn cluster_ahead_ms(client: &Client) -> i64 {
     client.shared.view.ahead_ms.get().copied().unwrap_or(0)
 }
 
-/// The longest wait of a call to a queue.
+/// The longest time that one long poll on a queue may wait.
 pub fn long_poll(client: &Client) -> Duration {
     Duration::from_millis(client.shared.channels.long_poll_ms().into())
 }
 
-/// Creates a topic that a lookup did not find, unless another client is faster.
+/// Creates a topic that a lookup did not find. It also succeeds if another client has just created
+/// the topic.
 pub async fn create_missing(client: &Client, topic: NewTopic) -> Result<()> {
     client.shared.create_missing(topic.into_proto()).await.map(drop)
 }

@@ -59,7 +59,8 @@ impl Shared {
         partition: u32,
         first_leader: Option<NodeId>,
     ) {
-        // A call that was sent to any node finds the leader by itself, unless it hangs.
+        // If no leader was known, the call went to an arbitrary node, which redirects it. Refresh
+        // the metadata only once the call is overdue, because that node may hang.
         if first_leader.is_none() {
             sleep(OVERDUE).await;
             self.want_refresh();

@@ -194,7 +194,8 @@ impl<P: Protocol> Link<P> {
         })
     }
 
-    /// A second way to queue requests, which does not keep the stream open.
+    /// A weak sender for the link's requests. Unlike the link's own sender, it does not keep the
+    /// stream open. `None` after [`Self::finish`].
     pub(crate) fn queue(&self) -> Option<mpsc::WeakSender<P::Request>> {
         self.requests.as_ref().map(mpsc::Sender::downgrade)
     }
@@ -292,7 +293,7 @@ async fn run<P: Protocol>(
     let result = loop {
         is_expiring = false;
         let (stop, stopped) = oneshot::channel();
-        // The previous stream releases the queue when its requests have ended.
+        // Wait until the previous stream, if any, has stopped taking requests from the queue.
         let queue = Arc::clone(&queue).lock_owned().await;
         let response =
             match P::open(channel.clone(), Requests { queue, stop: stopped.fuse() }).await {
@@ -305,7 +306,7 @@ async fn run<P: Protocol>(
             if let Some(renewal) = renewal {
                 renewal.ready().await;
                 is_expiring = true;
-                // Each send fails only if the link is about to end.
+                // Ignore a failed send: it means that the link is about to end anyway.
                 if P::HAS_STATE {
                     let _ = events.send(LinkEvent::Expiring { link }).await;
                 } else {

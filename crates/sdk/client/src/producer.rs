@@ -182,11 +182,12 @@ impl Producer {
         let is_too_large = bytes_at_most(&record) > limit
             && exact_bytes(&record) > dead_letters::limit_for_event(limit, &record.headers);
         if topic.check(&record).is_err() || is_too_large {
-            // The topic's settings may have changed since this client cached them.
+            // Look the topic up before rejecting the record, because its settings may have changed
+            // since this client cached them.
             let result = lookup(&handle.client, &topic.metadata().name).await;
             match result {
                 Ok(metadata) => topic = handle.inbox.topic(metadata, &handle.client.service),
-                // Without a response, the cached settings decide.
+                // If no node responds, check the record against the cached settings.
                 Err(error) if error.is_unavailable() => {}
                 Err(error) => return Err(error),
             }
@@ -300,7 +301,7 @@ impl Handle {
     /// of the producer. Returns the number of buffer bytes to reserve.
     fn check(&self, topic: &TopicState, record: &NewRecord) -> Result<usize> {
         if let Err(error) = topic.check(record) {
-            // The topic's settings may have just changed.
+            // The topic's settings may have just changed, so refresh them for the caller's retry.
             self.client.want_refresh();
             self.count_rejected(&record.topic, &error);
             return Err(error);
@@ -321,7 +322,7 @@ impl Handle {
         let estimate = bytes_at_most(record);
         let reserved_bytes = if estimate > limit { exact_bytes(record) } else { estimate };
         if reserved_bytes > limit {
-            // The topic's limit may have just been raised.
+            // The topic's limit may have just been raised, so refresh it for the caller's retry.
             self.client.want_refresh();
             let topic = record.topic.clone();
             let too_large = TooLarge { topic, actual: reserved_bytes, limit, limited_by };
@@ -341,7 +342,7 @@ impl Handle {
     fn buffer_for<'a>(&self, topic: &'a TopicState, record: &NewRecord) -> Result<&'a Arc<Buffer>> {
         let result = topic.buffer_for(record);
         if result.is_err() {
-            // The partition may have just been added.
+            // The partition may have just been added, so refresh the topic for the caller's retry.
             self.client.want_refresh();
         }
         result

@@ -356,7 +356,8 @@ async fn plan_remaining(plan: Arc<Plan>, topic: Arc<Topic>, mut search: Search) 
         for (index, bounds) in bounds_by_partition {
             let id = PartitionId::new(topic.id, PartitionIndex::new(index));
             let bounds = Some(bounds?);
-            // The partition was planned without bounds in generation 0.
+            // The partition was planned without bounds in generation 0. A new generation makes the
+            // fetcher restart it with the bounds.
             plan.set(id, PlannedPartition { topic: topic.name.clone(), generation: 1, bounds });
         }
     }

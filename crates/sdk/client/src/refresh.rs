@@ -78,10 +78,12 @@ pub(crate) async fn refresh(client: &Shared) -> Result<(), Error> {
     client.view.merge(&response, &from)
 }
 
-/// Requests the metadata of these topics; returns the first node that responds, and its response.
+/// Requests the metadata of the topics `names`, and returns a node's address and its response. The
+/// first node that responds is used, unless it is cut off from the majority and another node
+/// responds soon after it.
 ///
 /// # Errors
-/// The last node's error, if no node responds.
+/// If the request fails at every address, the error that arrived last.
 pub(crate) async fn from_any_node(
     client: &Shared,
     names: Vec<String>,
@@ -163,8 +165,9 @@ pub(crate) fn alias_error(name: &str, topics: &[Arc<str>]) -> Error {
     Error::local(ErrorCode::InvalidAlias, text)
 }
 
-/// Updates the aliases among `names` until one of them lists `topic`, or all responsive servers have
-/// been queried. A group's coordinator may assign the topic before the next periodic refresh.
+/// Refreshes the aliases among `names` until one of them lists `topic`, or all responsive servers
+/// have been queried. A consumer needs this because its coordinator may assign a topic that was
+/// just added to an alias, before the periodic refresh has seen that change.
 pub(crate) async fn aliases_until_listed(client: &Shared, names: &[String], topic: &str) {
     let lists_topic = |name: &String| {
         client.view.alias(name).is_some_and(|topics| topics.iter().any(|it| **it == *topic))

@@ -92,7 +92,8 @@ impl Streams {
     ) -> Result<Appended> {
         check_count(events.len()).map_err(rejected)?;
         let events = events.into_iter().map(|it| encode(stream, it)).collect::<Result<Vec<_>>>()?;
-        // A node reports the store's own limit, but cannot read a request of any size.
+        // The node checks the store's own size limit. A request above the limit of every store may
+        // be too large for the node to read at all, so reject it here with a clear error.
         let bytes: usize = events.iter().map(Message::encoded_len).sum();
         if bytes > BATCH_BYTES_MAX {
             let text = format!(
@@ -180,7 +181,8 @@ impl Streams {
         Ok(response.revision)
     }
 
-    /// Without `from`, it reads the last event.
+    /// Reads up to `max` events from the revision `from` on. As in the wire format, a `from` of
+    /// `None` selects the stream's last event.
     async fn read_page(
         &self,
         store: &str,

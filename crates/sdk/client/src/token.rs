@@ -26,23 +26,27 @@ mod tests;
 
 pub use source::{TokenCallback, TokenSource};
 
-/// Timeout for the first token. A person may have to log in with a browser.
+/// Timeout for reading the first token from its source. It is long, because a person may have to
+/// log in with a browser.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// Timeout for each later token.
+/// Timeout for reading each token after the first.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a token without a known expiry is used before its command or callback runs again.
 const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
 /// The shortest and the longest pause between two attempts to get a new token.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// Enough to reach the longest pause, and few enough that the factor cannot overflow.
+/// Maximum number of times that `PAUSE_MIN` is doubled after failed reads. It is enough to reach
+/// `PAUSE_MAX`, and keeps the factor from overflowing.
 const DOUBLINGS_MAX: u32 = 8;
-/// For how long after the start of a read calls wait for it, while the old token is valid.
+/// How long calls wait for a new token while the old one is still valid. It counts from the start
+/// of the read of the source.
 const WAIT_WITH_TOKEN: Duration = Duration::from_millis(250);
-/// The same once the old token has expired or was rejected.
+/// How long calls wait for a new token once the old one has expired or was rejected. It counts from
+/// the start of the read of the source.
 const WAIT_WITHOUT_TOKEN: Duration = Duration::from_secs(2);
-/// How long `UNAUTHENTICATED` is retried after an earlier login. A node may need 30 s to learn the
-/// new key of an issuer.
+/// How long `UNAUTHENTICATED` is retried by a client that has logged in before. An issuer may have
+/// signed the token with a new key, and a node may need 30 s to learn that key.
 const NEW_KEY_WAIT: Duration = Duration::from_secs(40);
 /// A source that keeps failing is logged once per this number of failures.
 const FAILURES_PER_WARNING: u32 = 8;
@@ -52,7 +56,7 @@ const RETRY_AFTER_MS: u32 = 50;
 #[derive(Debug)]
 pub(crate) struct CurrentToken {
     source: TokenSource,
-    /// Receivers are notified only when a read ends.
+    /// The token and its schedule. Receivers are notified only when a read of the source ends.
     state: watch::Sender<State>,
 }
 
@@ -86,7 +90,8 @@ impl State {
         self.reading_since.is_none() && self.failure.is_none()
     }
 
-    /// When the source is read again while its tokens are rejected. The pauses grow.
+    /// When to read the source again while nodes reject its tokens. The pause is half of the time
+    /// for which they have been rejected, between `PAUSE_MIN` and `PAUSE_MAX`.
     fn retry_at(&self, rejected_at: Instant) -> Instant {
         let rejected_for = self.read_at.saturating_duration_since(rejected_at);
         self.read_at + (rejected_for / 2).clamp(PAUSE_MIN, PAUSE_MAX)
@@ -139,7 +144,8 @@ impl CurrentToken {
             is_due = now >= state.next_read_at;
             if is_due {
                 state.reading_since = Some(now);
-                // The read replaces this time, unless it panics or its runtime shuts down.
+                // Keep other calls from starting a second read. `Self::read` replaces this time
+                // when it ends, so it is reached only if the read panics or its runtime shuts down.
                 state.next_read_at = now + READ_TIMEOUT + PAUSE_MAX;
             }
             reading_since = state.reading_since;
@@ -175,7 +181,9 @@ impl CurrentToken {
                     }
                     state.read_at = started_at;
                     state.failure = None;
-                    // The next rejection of an expired token schedules the next read.
+                    // Ignore an expiry in the past, which would cause a read every `PAUSE_MIN`.
+                    // When a node rejects the expired token, `record_rejection` schedules the next
+                    // read.
                     let expires_at =
                         state.expires_at.filter(|expires_at| *expires_at > Instant::now());
                     state.next_read_at = next_read(&self.source, expires_at);
@@ -323,7 +331,7 @@ impl CurrentToken {
     }
 }
 
-/// The token with which a stream was opened.
+/// The token with which a stream was opened. It lets the stream's link wait for a newer token.
 #[derive(Clone, Debug)]
 pub(crate) struct Renewal {
     token: Arc<CurrentToken>,

@@ -18,13 +18,15 @@ pub(crate) struct Transactor {
     timeout: Duration,
     current: v1::TransactionalProducer,
     producer: Producer,
-    /// The nodes that responded last for the id and for the group. They save a redirect.
+    /// The node that last responded as the transaction coordinator. The next call goes there first,
+    /// which saves a redirect. `group_coordinator` does that for the consumer group.
     coordinator: Option<NodeId>,
     group_coordinator: Option<NodeId>,
 }
 
 impl Transactor {
-    /// Fences the earlier producers of `id`.
+    /// Starts a new producer epoch of the transactional id `id`, which fences its earlier
+    /// producers.
     pub(crate) async fn start(client: Arc<Shared>, id: String, timeout: Duration) -> Result<Self> {
         let (current, producer) = init(&client, &id, timeout, None).await?;
         Ok(Self {

@@ -44,13 +44,14 @@ pub trait Transport: fmt::Debug + Send + Sync {
         false
     }
 
-    /// The time from which delays count.
+    /// The current time, from which the due time of a delayed record is computed.
     fn now(&self) -> TimestampMs {
         crate::clock::wall()
     }
 
-    /// For a broker in this process, a signal at each change of its topics. An idle client then
-    /// makes almost no calls, so that days of paused time take no real time.
+    /// A signal at each change of the topics, which only the in-memory broker of
+    /// `quipu-test-broker` provides. With it, an idle client does not poll, so a test can skip days
+    /// of paused time in almost no real time.
     fn topic_changes(&self) -> Option<watch::Receiver<()>> {
         None
     }
@@ -152,7 +153,8 @@ impl Tcp {
                     http2.call(request).await
                 };
                 let mut response = calling.await.map_err(|error| match rejection.reason() {
-                    // Without a connection, the error already has the reason.
+                    // Report why the server rejected the connection after the handshake. An error
+                    // of connecting needs no help, because it already contains its reason.
                     Some(reason) if !is_connect_error(&error) => rejected(reason),
                     _ => Status::from_error(error.into()),
                 })?;

@@ -27,7 +27,7 @@ pub use fold::Fold;
 pub use replay::Replay;
 use snapshots::{Encoded, LastSnapshot, Snapshot, Snapshots};
 
-/// A snapshot is saved at every multiple of this revision.
+/// The number of events between snapshots. One is saved at each revision that is a multiple of it.
 const SNAPSHOT_INTERVAL: u64 = 100;
 /// The pause before each retry of a change that had a conflict.
 const CONFLICT_PAUSES_MS: [u64; 5] = [0, 10, 40, 160, 640];
@@ -75,7 +75,7 @@ struct Folding<A> {
     loaded: Loaded<A>,
     /// The id of the last event.
     event_id: String,
-    /// The head of the stream of snapshots.
+    /// The last revision of the stream that holds the aggregate's snapshots.
     snapshots_head: u64,
     /// The snapshot that is to be saved.
     unsaved_snapshot: Option<Encoded>,
@@ -174,7 +174,8 @@ impl<A: Aggregate> Aggregates<A> {
                 return Ok(folding.loaded);
             }
 
-            // This precedes the append, so that an event at which the fold panics is not stored.
+            // Apply the events before appending them. An event at which the fold panics is then not
+            // stored, where it would break every later load.
             let revision = folding.loaded.revision;
             let new_head = revision + events.len() as u64;
             for Outgoing { event_type, envelope, data, .. } in &events {
@@ -274,7 +275,8 @@ impl<A: Aggregate> Aggregates<A> {
                 return Ok(folding);
             }
             page = self.read_page(id, folding.loaded.revision + 1).await?;
-            // Retention has removed the whole stream since the last page.
+            // If the head has moved backwards, retention has removed the whole stream since the
+            // last page, so start again.
             if page.head <= folding.loaded.revision {
                 (folding, page) = self.start(id).await?;
             }
@@ -286,7 +288,9 @@ impl<A: Aggregate> Aggregates<A> {
         let LastSnapshot { head: snapshots_head, snapshot } =
             self.snapshots.last::<A>(id, A::SNAPSHOT).await;
         if let Some(Snapshot { revision, event_id, state, .. }) = snapshot {
-            // The id differs if the stream was written again since the snapshot.
+            // Use the snapshot only if the event at its revision still has the id `event_id`.
+            // Otherwise the stream was removed and written again, and the snapshot describes other
+            // events.
             let mut page = self.read_page(id, revision).await?;
             let has_same_event = page.events.first().is_some_and(|event| {
                 event.revision() == Some(revision)

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 
 use crate::event::{EventType, Kind};
 
-/// The cluster keeps only the day of an announcement.
+/// How often the announcements are repeated. Once a day is enough, because the cluster keeps only
+/// the day of an announcement.
 const INTERVAL: Duration = Duration::from_hours(24);
 /// Pause after an attempt that failed because the cluster was unavailable.
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
@@ -36,7 +37,7 @@ impl Announcer {
     /// Announces a type in `topic`, in the background, now and once a day. Call it within a tokio
     /// runtime.
     pub(crate) fn add(&self, client: &Client, topic: &str, event_type: &EventType, role: Role) {
-        // An invalid topic is reported when it is used.
+        // Skip an invalid topic name. Publishing to it or reading it reports the error.
         let Ok(topic) = TopicName::new(topic) else { return };
         let announcement = Announcement {
             topic,

@@ -26,8 +26,9 @@ const INTERVAL_MAX: Duration = Duration::from_hours(1);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// A batch with this many bytes of keys and data is sent regardless of its count.
 const HELD_BYTES_MAX: usize = 16 << 20;
-/// The producer's buffer. It is only a limit, and is large enough that a batch with all its headers
-/// never waits for space, which only the end of the interval would free.
+/// The limit of the producer's buffer in bytes. It is not allocated in advance. It is large enough
+/// for a whole batch with all its headers, because a full buffer would block `add` until the
+/// interval ends.
 const BUFFER_BYTES: usize = 512 << 20;
 
 /// Collects events and sends them together. Create one with [`Bus::batch`]. Cheap to clone; clones
@@ -49,7 +50,8 @@ pub struct BatchPublisher {
     bus: Bus,
     events_max: usize,
     interval: Duration,
-    /// Its linger is the interval, so this type needs no timer. An error means invalid settings.
+    /// The producer, or the error for invalid settings, which `add` returns. The producer's linger
+    /// time is the batch interval, so this type needs no timer of its own.
     producer: Result<Producer, Error>,
     batch: Arc<Mutex<Batch>>,
 }

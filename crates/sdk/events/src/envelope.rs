@@ -152,7 +152,8 @@ impl AnyEvent {
             return Self::read_structured(record, format, &value);
         }
 
-        // Data in another format may start with the same bytes as a prefix, and must stay intact.
+        // Remove the prefix of Confluent's serializers only from JSON. Data in another format may
+        // happen to start with bytes that look like the prefix, and must stay intact.
         let may_be_json = attributes.get(Attribute::ContentType).is_none_or(is_json);
         let schema_id = schema_id(&value);
         let mut data = value;

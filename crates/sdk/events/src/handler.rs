@@ -191,7 +191,8 @@ impl Layer {
     }
 }
 
-/// A retry cannot decode the event either, so it becomes a dead letter immediately.
+/// The `Nack` for an event that cannot be decoded. A retry would fail too, so the event becomes a
+/// dead letter immediately.
 fn undecodable(error: DecodeError) -> Nack {
     let is_newer = matches!(error, DecodeError::NewerVersion { .. });
     Nack::dead_letter(error).with_error_type(if is_newer { "newer-version" } else { "unparsable" })

@@ -30,7 +30,9 @@ impl Member {
         Arc::new(Self { group: group.to_owned(), types, result: OnceLock::new() })
     }
 
-    /// A topic whose partitions the two would share, although they handle different types of it.
+    /// Finds a topic of which this service and the running service `other` handle different types,
+    /// although they are in one group. They would share its partitions, so each would get events
+    /// that only the other handles.
     fn conflict_with(&self, other: &Self) -> Option<&'static str> {
         if self.group != other.group || other.result.get().is_some() {
             return None;

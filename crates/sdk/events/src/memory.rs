@@ -28,7 +28,8 @@ impl Streams {
     fn of<E: Event>(&self, bus: &Bus) -> Arc<tokio::sync::Mutex<EventStream<E>>> {
         let mut streams = self.0.lock();
         let stream = streams.entry(TypeId::of::<E>()).or_insert_with(|| {
-            // The stream gets a bus of its own, because it would keep the bus that owns it alive.
+            // Give the stream a bus of its own. `bus` owns the stream, so a clone of `bus` in the
+            // stream would be a reference cycle.
             let stream_bus = Bus::new(bus.client().clone()).topic_prefix(&bus.prefix);
             let stream = stream_bus.stream::<E>(Start::Earliest);
             Arc::new(tokio::sync::Mutex::new(stream))

@@ -29,10 +29,11 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 struct Registration {
-    /// Later events wait here while the first event registers, and continue in order of arrival.
+    /// The URI of the registered schema. The first event of the type initializes the cell. Later
+    /// events wait for that, and continue in order of arrival.
     uri: OnceCell<SchemaUri>,
-    /// The latest failure. The events that waited for it share it, instead of each waiting for a
-    /// timeout of its own.
+    /// The error of the latest failed registration. The events that were waiting for that attempt
+    /// fail with it too, instead of each waiting for a timeout of its own.
     failure: Mutex<Option<Arc<BusError>>>,
 }
 
@@ -80,8 +81,9 @@ async fn register(schemas: Schemas, event_type: &EventType) -> Result<SchemaUri,
     let Some(text) = (event_type.schema)() else { return Ok(None) };
     let subject = subject_of(event_type.name, event_type.version);
     let schema = NewSchema {
-        // New services replay old events, and old services read new ones. serde ignores fields that
-        // it does not know.
+        // All versions must be compatible in both directions, because new services replay old
+        // events, and old services read new ones. The policy can be lenient, because serde ignores
+        // fields that it does not know.
         initial_compatibility: Some(Compatibility::FullTransitive),
         initial_policy: Some(CompatibilityPolicy::Lenient),
         is_automatic: true,

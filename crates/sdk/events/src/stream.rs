@@ -119,7 +119,7 @@ impl<E: Event> EventStream<E> {
     }
 }
 
-/// Returns `None` for a record that the stream skips.
+/// Decodes a record as an `E`. Returns `None` for a record that [`EventStream`] skips.
 fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
     let first_topic = origin_of(record).map(origin_topic);
     let is_from_here = first_topic.is_none_or(|topic| topic == &*record.topic);

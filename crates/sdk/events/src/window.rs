@@ -69,7 +69,7 @@ struct Aggregation<E, T, F> {
     events: EventStream<E>,
     windows: OpenWindows<T>,
     add: F,
-    /// Created at the first poll, because it needs a runtime.
+    /// The timer for `CHECK_INTERVAL`. It is created at the first poll, because it needs a runtime.
     checks: Option<Interval>,
     target: Option<Target>,
     has_ended: bool,
@@ -88,7 +88,7 @@ enum Input<E> {
 struct Target {
     /// The latest record time that had been read when the end offsets were requested.
     time_ms: i64,
-    /// By partition.
+    /// The end offset of each partition, by partition index.
     end_offsets: BTreeMap<u32, u64>,
 }
 
@@ -222,7 +222,7 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
             Some(target) => target,
             None => match self.events.topic_ends().await {
                 Ok(end_offsets) => Target { time_ms: self.windows.latest_ms(), end_offsets },
-                // The reader decides when an outage is too long.
+                // Retry at the next check. If the outage lasts too long, the reader fails.
                 Err(error) if error.is_unavailable() => return Ok(()),
                 Err(error) => return Err(error.into()),
             },

@@ -61,7 +61,8 @@ impl Transport for InProcess {
         let channel = Channel::new(move |request| {
             let response = service::call(Arc::clone(&shared), request);
             Box::pin(async move {
-                // A caller that repeats a call in a loop must let other tasks run.
+                // Yield as a network call would. Otherwise a caller that repeats a call in a loop
+                // would starve the other tasks.
                 tokio::task::yield_now().await;
                 Ok(response.await)
             })
@@ -75,7 +76,8 @@ impl Transport for InProcess {
 
     fn topic_changes(&self) -> Option<watch::Receiver<()>> {
         let mut changes = self.0.topics_changed.subscribe();
-        // The client may have read its metadata before this call.
+        // Signal one change immediately, because the topics may have changed between the client's
+        // first metadata and this subscription.
         changes.mark_changed();
         Some(changes)
     }

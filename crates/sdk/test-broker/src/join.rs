@@ -17,7 +17,8 @@ use crate::refusal::Result;
 use crate::state::{Shared, State};
 use crate::topics::parse_id;
 
-/// As on a node: ten heartbeats per session timeout, and at least one in this interval.
+/// Maximum interval between a member's heartbeats. As on a node, the interval is a tenth of the
+/// session timeout, up to this limit.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) fn serve(

@@ -16,7 +16,8 @@ use crate::refusal::{Refusal, Result};
 use crate::state::State;
 use crate::topics::{NODE, SHARD, id_bytes, parse_partition};
 
-/// Ignores `sequence`, because no request can be delayed between the client and this broker.
+/// Commits the positions of a group. It ignores the request's `sequence`, with which a node detects
+/// delayed requests, because no request can be delayed on its way to this broker.
 pub(crate) fn commit(
     state: &mut State,
     request: v1::CommitOffsetsRequest,

@@ -12,7 +12,7 @@ use crate::refusal::{Refusal, Result};
 
 #[derive(Debug, Default)]
 pub(crate) struct Partition {
-    /// The first batch may start below the log start.
+    /// The retained batches, in offset order. The first may start below the log start.
     batches: Vec<ValidatedBatch>,
     log_start: u64,
     high_watermark: u64,

@@ -13,7 +13,7 @@ use crate::refusal::Result;
 use crate::state::State;
 use crate::topics::Topic;
 
-/// The number of entries in the description of a partition.
+/// Maximum number of oldest entries that the description of a queue lists for a partition.
 const OLDEST_MAX: usize = 10;
 
 pub(crate) fn declare(
@@ -104,7 +104,8 @@ fn definition(NamedQueue { topic, name, queue }: NamedQueue<'_>) -> v1::Queue {
     v1::Queue::new(topic.name.as_str(), topic.id, topic.partition_count(), name, queue)
 }
 
-/// An empty `topic` or `name` selects all.
+/// The queues called `name` on `topic`. An empty `topic` selects all topics, and an empty `name`
+/// all queues.
 fn select<'a>(state: &'a State, topic: &str, name: &str) -> Result<Vec<NamedQueue<'a>>> {
     let topics = if topic.is_empty() {
         state.topics.iter().collect()

@@ -52,7 +52,8 @@ impl From<StreamError> for Refusal {
 
 impl From<Refusal> for v1::Error {
     fn from(Refusal { code, message, retry, fields }: Refusal) -> Self {
-        // This code rejects a batch that an earlier request has stored.
+        // `DUPLICATE_SEQUENCE` rejects a batch that an earlier request has stored, so it must not
+        // claim that the batch had no effect.
         let is_stored = code == ErrorCode::DuplicateSequence;
         let effect = if is_stored { v1::Effect::Unknown } else { v1::Effect::None };
         let after_ms = match retry {

@@ -11,14 +11,14 @@ use crate::refusal::{Refusal, Result};
 
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
-    /// The id of a schema is its position, from 1.
+    /// The registered schemas. The id of a schema is its index plus 1.
     schemas: Vec<v1::SchemaSource>,
     versions: Vec<v1::SchemaVersion>,
     announcements: BTreeSet<Announcement>,
 }
 
 impl Registry {
-    /// Two schemas are the same only if their texts are equal.
+    /// Registers a schema. Unlike a node, it treats two schemas as equal only if their texts are.
     pub(crate) fn register(
         &mut self,
         request: v1::RegisterSchemaRequest,

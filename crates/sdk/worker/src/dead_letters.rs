@@ -231,7 +231,8 @@ impl DeadLetters {
         self.check_readers(letters, audience).await?;
         self.check_compacted(letters, audience).await?;
         self.check_may_settle().await?;
-        // This stores nothing. It fails for records that are not from a dead-letter topic.
+        // Compute the new state only for its check that the records are from a dead-letter topic.
+        // Nothing is stored.
         self.state_after_settling(&letters.iter().collect::<Vec<_>>()).await?;
         Ok(())
     }
@@ -341,7 +342,8 @@ impl DeadLetters {
             }
             let replay =
                 self.client.replay(topic).partitions([partition]).fetch_bytes(ONE_BATCH_BYTES);
-            // With an offset as its end, the reader would wait in a topic that was created again.
+            // Keep the replay's default end, instead of ending after `offset`. A topic that was
+            // created again may not have reached that offset, and the reader would wait for it.
             let mut reader =
                 replay.from(Start::Offset(offset)).buffer_bytes(ONE_BATCH_BYTES).open().await?;
             let first = reader.next().await.transpose();
@@ -491,7 +493,8 @@ impl DeadLetters {
 
     async fn settle(&self, letters: &[&DeadLetter]) -> Result<()> {
         let mut partitions = self.state_after_settling(letters).await?;
-        // The markers and aborted records around the dead letters would otherwise count as open.
+        // Also settle the offsets around the dead letters that have no readable record, such as
+        // transaction markers and aborted records. They would otherwise count as open.
         for (location, settled) in &mut partitions {
             let Range { start: first, end } = offset_range(letters, location);
 
@@ -629,7 +632,8 @@ async fn retained_offsets(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Ra
     let mut bounds = BTreeMap::new();
     for partition in &topics[0].partitions {
         let (Some(start), Some(end)) = (partition.log_start, partition.high_watermark) else {
-            // A leader has no figures for a topic that was deleted meanwhile. Report that instead.
+            // The offsets are also missing if the topic was deleted meanwhile. Describe it again,
+            // which fails with `UNKNOWN_TOPIC` in that case.
             admin.describe_topic(topic).await?;
             let text = format!(
                 "cannot count the dead letters of {topic}/{}, because no leader responds: run \
@@ -655,7 +659,8 @@ fn offset_range(letters: &[&DeadLetter], location: &TopicPartition) -> Range<u64
     first..last.saturating_add(1)
 }
 
-/// Settles whole ranges, because the gap after a restore can have billions of offsets.
+/// Returns `settled` with all offsets in `gaps` settled too. It adds whole ranges instead of single
+/// offsets, because the gap after a restore can have billions of offsets.
 fn with_gaps(settled: &Settled, gaps: &[Range<u64>]) -> Settled {
     let mut ranges: Vec<_> =
         gaps.iter().map(|gap| format!("{}-{}", gap.start, gap.end - 1)).collect();
@@ -667,7 +672,7 @@ fn settled_by(position: &GroupOffset) -> Settled {
     Settled::new(position.offset, &position.metadata)
 }
 
-/// A producer with a buffer of its own.
+/// Creates a producer that does not share its buffer with the application's events.
 fn producer(client: &Client) -> Result<Producer> {
     client.producer().build()
 }

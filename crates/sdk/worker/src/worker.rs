@@ -100,7 +100,7 @@ pub struct Worker {
     retries: Retries,
     letter_template: Arc<str>,
     handlers_wait: Duration,
-    /// The settings that were given, in the form that a queue takes.
+    /// The settings that the application gave, as the keys and values of a queue's settings.
     settings: BTreeMap<String, String>,
 }
 
@@ -223,7 +223,7 @@ impl Worker {
         for topic in builder.topics() {
             // Report an invalid template before anything is read.
             topic_of(&letter_template, topic)?;
-            // Counting nothing creates the series, so that dashboards show 0.
+            // Adding 0 creates the series, so that dashboards show 0 before the first dead letter.
             metrics::count_dead_letters(client.service(), topic, 0);
         }
         for outcome in [RedriveOutcome::Handled, RedriveOutcome::DeadLettered] {

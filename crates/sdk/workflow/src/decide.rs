@@ -13,8 +13,9 @@ use crate::event::{
 };
 use crate::progress::{Progress, StepState, TaskProgress};
 
-/// These bound the history, which is read at every step.
+/// Maximum number of signals per instance. It bounds the history, which is read at every step.
 const SIGNALS_MAX: usize = 100;
+/// Maximum length in bytes of an error text in the history. A longer one is shortened.
 const ERROR_BYTES_MAX: usize = 2_048;
 /// The longest default pause between attempts.
 const PAUSE_SECONDS_MAX: u64 = 60;
@@ -53,7 +54,7 @@ pub enum Verb {
     },
     /// Stops a running instance, and undoes its steps.
     Cancel {
-        /// For the history.
+        /// Why the instance is cancelled. It is recorded in the history.
         reason: Option<String>,
     },
     /// Gives a failed compensation new attempts.
@@ -62,7 +63,7 @@ pub enum Verb {
     Skip,
     /// Ends the instance without undoing its steps.
     Terminate {
-        /// For the history.
+        /// Why the instance is terminated. It is recorded in the history.
         reason: Option<String>,
     },
 }
@@ -128,7 +129,8 @@ impl Decision {
         Self { progress: progress.clone(), events: Vec::new(), now }
     }
 
-    /// `definition` is the id of the definition's event.
+    /// Starts the instance: emits `FlowStarted`, schedules the first steps, and sets the timer for
+    /// the deadline. `definition` is the id of the event that stores the flow's definition.
     pub(crate) fn start(&mut self, definition: String, input: Value) {
         self.emit(FlowEvent::FlowStarted { definition, input });
         self.advance();
@@ -190,7 +192,8 @@ impl Decision {
             }
             Outcome::Succeeded(output) => match check_data("the output", &output) {
                 Ok(()) => (FlowEvent::StepSucceeded { step, task, output }, Finality::Final),
-                // The action had its effect, so the step must be undone.
+                // The output cannot be stored, but the action had its effect. Record the outcome as
+                // unknown instead of failed, so that the step is undone.
                 Err(error) => (unknown(step, error), Finality::Final),
             },
             Outcome::Failed { error, is_final } => {
@@ -222,7 +225,8 @@ impl Decision {
                 None => "cancelled".to_owned(),
             });
         } else if let (Verb::Retry, Some(index)) = (verb, stuck_index) {
-            // The round and its key stay, because an earlier attempt may have had its effect.
+            // Retry in the current round, which keeps the effect key. An earlier attempt may have
+            // had its effect, and the target recognizes a repetition by that key.
             let round = self.progress.steps[index].rounds.len();
             self.schedule(index, round, FIRST_ATTEMPT, None);
         }
@@ -308,8 +312,9 @@ impl Decision {
         self.schedule(index, round, attempt + 1, Some(self.due_in(pause_ms)));
     }
 
-    /// The pause of the default `Retries` after this attempt. A decision draws no random number, so
-    /// the time supplies the factor of 0.8 to 1.2.
+    /// The pause after `attempt` in milliseconds, as with the default `Retries`. A decision is a
+    /// pure function and draws no random number, so the jitter factor of 0.8 to 1.2 is derived from
+    /// the time.
     fn default_pause_ms(&self, attempt: u32) -> u64 {
         let seconds = 2_u64.saturating_pow(attempt.saturating_sub(1)).min(PAUSE_SECONDS_MAX);
         let factor_per_mille = 800 + self.now.get().unsigned_abs() % 401;

@@ -12,14 +12,17 @@ use serde_saphyr::Spanned;
 
 /// The built-in action, which every worker offers.
 pub(crate) const TIMER: &str = "timer";
-/// The limit of a definition, an input, an output and a signal.
+/// Maximum size in bytes of a definition, an input, an output or a signal's data.
 pub(crate) const BYTES_MAX: usize = 64 << 10;
 pub(crate) const DAY_MS: u64 = 86_400_000;
-/// The longest delay that queues support.
+/// Maximum duration of a timer in milliseconds. A timer is a delayed record, and this is the
+/// longest delay that queues support.
 pub(crate) const TIMER_MS_MAX: u64 = 365 * DAY_MS;
-/// Below the longest time for which a `Worker` lets a handler run, so that the result can be stored.
+/// Maximum timeout of an action in milliseconds. It is below the 24 hours for which a `Worker` lets
+/// a handler run at most, which leaves time to store the result.
 const TIMEOUT_MS_MAX: u64 = DAY_MS / 2;
-/// With their compensations, the actions of this many steps fit into a topic's 100 queues.
+/// Maximum number of steps in a flow. A step may need two queues, for its action and its
+/// compensation, and a topic has at most 100 queues.
 const STEPS_MAX: usize = 40;
 const ATTEMPTS_MAX: u32 = 100;
 const DEFAULT_ATTEMPTS: u32 = 5;
@@ -268,7 +271,8 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// A name has no dot, so that a permission on `flow.NAME.*` covers no other flow.
+/// Checks the length and the characters of a name. Dots are not allowed, so that a permission on
+/// `flow.NAME.*` covers no other flow.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), String> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '_');
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::definition::check_size;
 
 pub(crate) const TENANT_HEADER: &str = "ce_tenant";
-/// Well below the 128 levels that `serde_json` parses, so that every stored event can be read.
+/// Maximum nesting depth of an input, an output or a signal's data. It is well below the 128 levels
+/// that `serde_json` parses, so that every stored event can be read.
 const DEPTH_MAX: usize = 64;
 /// The length after which [`FlowEvent::detail`] is cut.
 const DETAIL_BYTES_MAX: usize = 200;
@@ -224,8 +225,9 @@ impl FlowEvent {
     }
 }
 
-/// What is known about a task. A result is stored only if it is greater than the task's earlier
-/// results, so a report may be repeated, and a late one still counts.
+/// What is known about the outcome of a task. The order of the variants matters: a result is stored
+/// only if its variant comes after those of the task's earlier results. A repeated report therefore
+/// changes nothing, and a late success still replaces an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Known {
     Nothing,

@@ -21,7 +21,7 @@ use crate::metrics;
 
 /// The pause before a call is repeated, after the client's own retries have failed.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
-/// The number of versions that a handle keeps parsed.
+/// Maximum number of parsed definitions in the cache of a handle.
 const CACHED_MAX: usize = 16;
 
 /// A flow: its definition, its instances and its workers. Clones share a cache of definitions.
@@ -38,7 +38,8 @@ pub(crate) struct Shared {
     prefix: String,
     events: String,
     definitions: String,
-    /// By the id of their event, because version numbers repeat if a flow is deleted.
+    /// The parsed definitions, by the id of the event that stores each. Version numbers cannot be
+    /// the key, because they repeat if a flow is deleted and applied again.
     cache: Mutex<BTreeMap<String, Arc<Definition>>>,
     /// The error with which a worker of this handle has stopped.
     pub(crate) failure: watch::Sender<Option<Error>>,
@@ -183,7 +184,8 @@ impl Flow {
     pub async fn queues(&self, actions: &[String]) -> Result<Vec<(String, String)>> {
         let actions = BTreeSet::from_iter(actions.iter().map(String::as_str).chain([TIMER]));
         for action in &actions {
-            // If the lookup fails for another reason than a missing queue, declaring does no harm.
+            // Treat any failed lookup as a missing queue. That is safe, because declaring does not
+            // change a queue that exists.
             if self.call(self.find_queue(action)).await.is_err() {
                 self.check_actions(&self.versions().await?, &actions)?;
                 self.call(self.client().queues().declare(self.new_queue(action))).await?;
@@ -227,7 +229,7 @@ impl Flow {
         queue.set("types", task_type(action)).set("max-deliveries", "unlimited")
     }
 
-    /// The client caches the result for a few seconds.
+    /// Looks up the queue of an action. The client caches the result for a few seconds.
     pub(crate) async fn find_queue(&self, action: &str) -> Result<Queue> {
         self.client()
             .queues()
@@ -332,7 +334,8 @@ impl Flow {
         Error::local(ErrorCode::UnknownFlow, text)
     }
 
-    /// Looks the store up first, so that an unchanged flow needs no permission `ensure_store`.
+    /// Creates a store unless it exists. It looks the store up first, so that applying an unchanged
+    /// flow needs no permission `create`.
     async fn ensure_store(&self, store: NewTopic) -> Result<()> {
         match framework::current_topic(self.client(), &store.name).await {
             Ok(topic) if topic.is_store => Ok(()),
@@ -352,7 +355,8 @@ impl Flow {
         let known_actions = versions.actions();
         let are_all_readable = versions.head > 0 && versions.readable.len() as u64 == versions.head;
         for action in definition.actions() {
-            // An added action has no task yet, so its queue need not scan the store.
+            // An action that no earlier version names has no tasks yet, so its queue can start at
+            // the end of the store. That is certain only if all earlier versions are readable.
             let is_added = are_all_readable && !known_actions.contains(action);
             let start = if is_added { Start::Latest } else { Start::Earliest };
             let queue = self.new_queue(action).start(start);

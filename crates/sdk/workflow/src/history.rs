@@ -26,9 +26,10 @@ pub(crate) struct History {
     pub(crate) progress: Progress,
     /// The time of the read on the cluster's clock.
     pub(crate) read_time: TimestampMs,
-    /// The same moment on the local clock.
+    /// The time of the read on the local monotonic clock.
     pub(crate) read_instant: Instant,
-    /// Also applies when the instance is read again after a conflict.
+    /// What to do if the definition was deleted. It is kept for reading the instance again after a
+    /// conflict.
     pub(crate) missing_definition: MissingDefinition,
 }
 

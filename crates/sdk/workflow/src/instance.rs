@@ -15,7 +15,8 @@ use crate::history::{History, MissingDefinition};
 use crate::progress::{StepState, StepStatus};
 use crate::wait::{Wait, WaitReason};
 
-/// No timer is longer, so an instance without an event in this time is stalled.
+/// How long an instance may go without an event before [`Flow::finished`] reports it as stalled. It
+/// exceeds the longest timer, so no sleep or timeout can explain the wait.
 const STALLED: Duration = Duration::from_millis(TIMER_MS_MAX + DAY_MS);
 
 /// The state and the history of an instance.
@@ -84,7 +85,8 @@ impl Flow {
         let mut history = self.load(self.key(id)).await?;
         loop {
             let waits = self.waits(&history).await;
-            // A task also leaves its queue if it gets its result after the read.
+            // A task that got its result after the history was read has left its queue, and only
+            // seems lost. Read the history again, and trust `Lost` only if it has not changed.
             if waits.iter().any(|it| it.reason == WaitReason::Lost) {
                 let revision = history.progress.revision;
                 history = self.load(&history.key).await?;
@@ -152,7 +154,8 @@ impl Flow {
                 return Err(Error::invalid(format!("{id} is stalled: {}", reasons.join("; "))));
             }
 
-            // A verb can end the instance without settling its task, so the wait is limited.
+            // A verb such as `terminate` can end the instance without settling its task. Limit the
+            // wait for the task, so that the history is read again.
             let wait_max = framework::long_poll(self.client()) / 6;
             let pause = changed_at.elapsed().clamp(Duration::from_secs(1), wait_max);
             let settling = Box::pin(self.wait_settled(&history, task, wait_max));

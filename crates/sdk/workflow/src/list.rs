@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::event::{FlowState, TENANT_HEADER, decode};
 use crate::flow::Flow;
 
-/// The number of instances in memory at which a listing keeps only the newer half.
+/// Maximum number of instances that a listing holds in memory. When it is reached, only the newer
+/// half is kept.
 const CANDIDATES_MAX: usize = 100_000;
 
 /// Which instances [`Flow::list`] returns.
@@ -76,7 +77,8 @@ impl Flow {
     pub async fn list(&self, filter: Filter) -> Result<Listing> {
         let mut reader = self.client().replay(self.store()).from(filter.since.unwrap_or_default());
         if filter.is_unfinished && filter.since.is_none() {
-            // Without the permission to describe the queues, the whole store gives the same result.
+            // The start offsets only save work. If they cannot be found, for example without the
+            // permission to describe the queues, reading the whole store gives an equal result.
             reader = reader.start_offsets(
                 self.call(self.oldest_unsettled_offsets()).await.unwrap_or_default(),
             );
@@ -133,7 +135,8 @@ impl Flow {
 
         let queues = self.client().queues();
         let versions = self.versions().await?;
-        // A deleted queue fails this call, because only reading everything finds its instances.
+        // Describe each queue by name, so that a deleted queue is an error. The caller then reads
+        // the whole store, which is the only way to find the instances that wait for that queue.
         let names = Vec::from_iter(versions.actions().into_iter().map(|it| self.queue(it)));
         let describing =
             Vec::from_iter(names.iter().map(|it| queues.describe(Some(self.store()), Some(it))));

@@ -93,7 +93,7 @@ pub(crate) struct TaskProgress {
 #[derive(Clone, Debug)]
 pub(crate) struct Signal {
     name: String,
-    /// `None` once a step has consumed the signal.
+    /// The signal's data, or `None` once a step has consumed the signal.
     data: Option<Value>,
 }
 
@@ -107,13 +107,13 @@ pub(crate) struct Progress {
     /// Why the instance stopped running its steps.
     pub(crate) error: Option<String>,
     pub(crate) failed_step: Option<usize>,
-    /// In the order of [`Definition::leaves`].
+    /// The progress of each step, in the order of [`Definition::leaves`].
     pub(crate) steps: Vec<StepProgress>,
-    /// By revision.
+    /// The tasks, by the revision of the event that scheduled each.
     pub(crate) tasks: BTreeMap<u64, TaskProgress>,
-    /// The revision of the deadline or the reminder, if the state has one.
+    /// The revision of the timer task for the deadline or the reminder, if the state has one.
     timer: Option<u64>,
-    /// In the order of their arrival.
+    /// The signals that the instance has received, in the order of their arrival.
     pub(crate) signals: Vec<Signal>,
 }
 
@@ -257,7 +257,8 @@ impl Progress {
                 step.end(StepState::Failed, time);
             }
             FlowEvent::StepSkipped { .. } => step.end(StepState::Skipped, time),
-            // A late result of an earlier round says nothing about the effects since then.
+            // Only a result of the current round of undoing counts. The step may have had another
+            // effect since an earlier round, which a late result of that round has not undone.
             FlowEvent::StepCompensated { .. } if round == step.rounds.len() => {
                 step.undone_revision =
                     step.undone_revision.max(step.rounds.last().copied().unwrap_or(0));
@@ -293,7 +294,8 @@ impl Progress {
         }
     }
 
-    /// Abandons the open tasks. A worker may be running them.
+    /// Enters `state`, and cancels the steps that have an open task. A worker may be running those
+    /// tasks, so each step may still have an effect.
     fn stop(&mut self, state: FlowState, error: &str, time: TimestampMs) {
         self.error.get_or_insert_with(|| error.to_owned());
         self.failed_step = self.failed_step.or_else(|| self.find_step(StepState::Failed));
@@ -326,7 +328,8 @@ impl StepProgress {
         }
     }
 
-    /// The first output stays, because later steps may have used it.
+    /// Records a successful attempt. If several attempts succeed, the first output is kept, because
+    /// later steps may have used it.
     fn succeed(&mut self, output: Value, time: TimestampMs) {
         self.status.output.get_or_insert(output);
         if self.rounds.is_empty() {

@@ -64,7 +64,8 @@ impl Rules {
         if text.len() > FILE_BYTES_MAX {
             return invalid(&format!("the file exceeds {FILE_BYTES_MAX} bytes: divide it"));
         }
-        // An editor empties a file before it writes it. Accepting that would skip events.
+        // Reject an empty file. An editor empties a file before it writes it, and a reload at that
+        // moment would skip events because there are no rules.
         let Some(rules) = from_yaml::<Option<Vec<Spanned<Rule>>>>(text).map_err(InvalidRules)?
         else {
             return invalid("the file is empty: add a rule, or write [] to skip all events");
@@ -129,7 +130,8 @@ fn check_name(field: &str, name: &str) -> Result<(), String> {
     ))
 }
 
-/// An `if` without a value is an error, because the rule would otherwise always fire.
+/// Parses the field `if` of a rule. An `if` without a value is an error, because the rule would
+/// otherwise always fire.
 fn condition<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Condition>, D::Error> {
     match Option::<Condition>::deserialize(source)? {
         Some(condition) => Ok(Some(condition)),
@@ -164,7 +166,8 @@ impl<'de> Deserialize<'de> for Action {
     }
 }
 
-/// Unlike an untagged enum, it reports a misspelled field.
+/// Parses the forms of an [`Action`]. It is written by hand, because serde's untagged enums do not
+/// report which field is misspelled.
 struct ActionVisitor;
 
 impl<'de> Visitor<'de> for ActionVisitor {

@@ -157,8 +157,9 @@ impl Flow {
         let Record { partition, offset, .. } = *history.record(task);
         self.conclude(&mut history, task, &outcome, None).await?;
 
-        // Any other record is a redriven copy, or a task that must not be lost by a caller's
-        // mistake. Its next receiver finds out which.
+        // Ack only if `receipt` is for the task's own record. Otherwise it is for a redriven copy,
+        // or the caller has passed the receipt of another task, which an ack would lose. Nack that
+        // record, so that its next receiver decides from the history.
         let is_task_record = (partition, offset) == (receipt.partition, receipt.offset);
         let settlement = if is_task_record { receipt.ack() } else { receipt.nack() };
         if let Err(error) = Box::pin(self.client().queues().settle_one(settlement)).await {

@@ -74,7 +74,8 @@ impl StartFlow {
         };
 
         let definition_id = definition_event.header_text(ID_HEADER).unwrap_or_default();
-        // If the key is in use, the append has a conflict, and the history then has records.
+        // The history starts empty. If the key is in use, the append has a conflict, and `change`
+        // calls this closure again with the history of the existing instance.
         flow.change(&mut history, Some(&start_event_id), |history, decision| {
             if history.records.is_empty() {
                 decision.start(definition_id.to_owned(), input.clone());

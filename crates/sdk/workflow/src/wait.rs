@@ -12,7 +12,8 @@ use crate::event::{Purpose, Scheduled};
 use crate::flow::Flow;
 use crate::history::History;
 
-/// A queue has no worker if none has polled it for this long, and none holds a lock.
+/// The milliseconds without a poll after which a queue counts as having no worker, unless a worker
+/// holds a lock.
 const IDLE_MS_MAX: u64 = 2_000;
 
 /// A task that an instance waits for.
@@ -101,7 +102,8 @@ impl Flow {
         Wait { step, action, reason, until, message }
     }
 
-    /// Whether describing this queue, or any queue of the flow, would be denied and audited.
+    /// Whether the caller may not describe `queue`, or with `None` at least one queue of the flow.
+    /// Checking this first avoids a denial in the audit log.
     pub(crate) async fn is_queue_hidden(&self, queue: Option<&str>) -> Result<bool> {
         let queues = self.client().queues().list(Some(self.store()), queue).await?;
         let prefix = self.queue_prefix();
@@ -119,7 +121,8 @@ impl Flow {
         }
 
         let description = match queues.describe(Some(store), Some(&name)).await {
-            // A worker creates it again.
+            // The queue was deleted. A worker that starts creates it again, so report a missing
+            // worker.
             Err(error) if error.is_not_found() => return Ok(self.explain_no_worker(action).await),
             Err(error) => return Err(error),
             Ok(mut descriptions) => descriptions.remove(0),
@@ -169,7 +172,8 @@ fn explain_unsettled(
 ) -> Option<(WaitReason, String)> {
     let partition = queue.partitions.iter().find(|it| it.partition == task.partition)?;
     let is_admitted = task.offset < partition.cursor;
-    // Only the oldest entries are listed, but the counts can leave a single possibility.
+    // A description lists only the oldest entries. The state of a task that is not among them is
+    // still known if the counts of all other states are 0.
     let entry = partition.oldest.iter().find(|it| it.offset == task.offset);
     let has_state = |state: QueueEntryState, count_in_other_states: u64| match entry {
         Some(entry) => entry.state() == state,

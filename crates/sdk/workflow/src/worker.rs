@@ -288,7 +288,8 @@ impl Flow {
             .map_err(|error| format!("the input is not a {}: {error}", type_name::<I>()));
         let (outcome, pause) = match (input, history.progress.version) {
             (Ok(input), _) => run_action(self.task(&history, revision, input), call).await?,
-            // A deployment must not fail the instances that another release can run.
+            // The instance has another version than this worker, so a worker of another release may
+            // be able to parse its input. Defer the task, so that a deployment does not fail it.
             (Err(error), other) if other != version => {
                 return defer(format!("{error}; it needs a worker for version {other}"));
             }
@@ -310,7 +311,8 @@ impl Flow {
         Ok(self.conclude_with_retries(&mut history, revision, &outcome, pause).await?)
     }
 
-    /// Stores a result, and holds it through an outage, because it would otherwise become unknown.
+    /// Stores the result of a task, and retries throughout an outage. If the result were dropped,
+    /// the next delivery of the task would have to record its outcome as unknown.
     async fn conclude_with_retries(
         &self,
         history: &mut History,

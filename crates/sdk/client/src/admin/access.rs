@@ -36,7 +36,8 @@ pub struct Identity {
     pub groups: Vec<String>,
     /// The tenant in its JWT.
     pub tenant: Option<String>,
-    /// If not empty, its credential allows only what these rules include.
+    /// The scopes of its credential: rules that further restrict what its roles allow. An empty
+    /// list means no restriction.
     pub scopes: Vec<String>,
 }
 
@@ -104,17 +105,17 @@ pub struct Denials {
 /// What a node has denied, or with `auth.client = accept` would have denied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Denial {
-    /// The node.
+    /// The id of the node that denied the requests.
     pub node: u64,
     /// The caller.
     pub principal: String,
-    /// Its IP address.
+    /// The caller's IP address.
     pub address: String,
-    /// What it lacks.
+    /// The permission that the caller lacks.
     pub permission: String,
-    /// How often this happened.
+    /// The number of denied requests.
     pub count: u64,
-    /// When it last happened, in milliseconds since 1970.
+    /// The time of the latest denied request, in milliseconds since 1970.
     pub last_ms: i64,
 }
 

@@ -17,14 +17,16 @@ use crate::shared::Shared;
 use crate::{Error, Result, backoff};
 
 const ATTEMPTS_MAX: u32 = 5;
-/// The longest pause of writes in the first attempt. Each retry doubles it, up to the maximum.
+/// For how many milliseconds shards may pause their writes in the first attempt to take a backup
+/// point. Each retry doubles this limit, up to `HOLD_MS_MAX`.
 const HOLD_MS_FIRST: u32 = 250;
 const HOLD_MS_MAX: u32 = 2_000;
 /// A view counts as lost if its node does not respond for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// How long a node may reject a call as too busy.
+/// How long a call is retried while its node rejects it as too busy.
 const BUSY_MAX: Duration = Duration::from_secs(120);
-/// Views that are not dropped in this time expire on their nodes.
+/// Timeout of [`BackupPoint::abandon`]. It can be short, because a view that is not dropped expires
+/// on its node.
 const ABANDON_WAIT: Duration = Duration::from_secs(3);
 
 /// The state of a cluster at one instant. End it with [`Self::finish`] or [`Self::abandon`].
@@ -41,14 +43,15 @@ pub struct BackupPoint {
     pub settings: Vec<String>,
     /// The ids of the API tokens.
     pub valid_tokens: Vec<String>,
-    /// As JSON, oldest first.
+    /// The cluster's erasures, each as JSON, oldest first.
     pub erasures: Vec<String>,
-    /// By name.
+    /// The topics, sorted by name.
     pub topics: Vec<v1::BackupTopic>,
     pub schemas: Vec<v1::BackupSchema>,
     /// Every partition of `topics`, in order. One that was never opened has an empty checkpoint.
     pub partitions: Vec<v1::BackupPartition>,
-    /// A position that a transaction in `committed` has staged counts as stored.
+    /// The positions of the consumer groups. A position that a transaction has staged is included
+    /// only if that transaction is in `committed`.
     pub positions: Vec<v1::BackupPosition>,
     /// The transactions whose commit is decided, but may not have reached all partitions.
     pub committed: Vec<v1::BackupTransaction>,
@@ -66,7 +69,7 @@ impl Admin {
                 Err(error) if is_transient(&error) => on_retry(&error),
                 result => return result,
             }
-            // The random part separates two commands that began together.
+            // Add jitter, so that two backups that began together do not retry together.
             let jitter = backoff::pause(ATTEMPTS_MAX, Duration::ZERO);
             tokio::time::sleep(Duration::from_secs(1 << attempt) + jitter).await;
         }
@@ -129,7 +132,8 @@ impl BackupPoint {
         }
 
         for topic in &self.topics {
-            // A moving partition is in two shards, and the topic names the one that owns it.
+            // A partition that is being moved appears in the views of both its old and its new
+            // shard. Use the copy of the shard that `topic.shards` names as the owner.
             for (partition, &shard) in (0..).zip(&topic.shards) {
                 let topic_id = topic.topic_id.clone();
                 match partitions_in_views.remove(&(topic_id.clone(), partition, shard)) {
@@ -154,7 +158,8 @@ impl BackupPoint {
         Ok(())
     }
 
-    /// Reads whole stored batches, of which the first contains `from`. Returns none at the end.
+    /// Reads whole stored batches of a partition, starting with the batch that contains the offset
+    /// `from`. The result is empty at the end of the partition.
     pub async fn read(
         &self,
         partition: &v1::BackupPartition,
@@ -179,7 +184,8 @@ impl BackupPoint {
 
     /// Keeps the views for 5 more minutes. If one view is lost, the others are still renewed.
     pub async fn renew(&self) -> Result<()> {
-        // The request renews a view. Its page is beyond the end, so the response is empty.
+        // Describing a view also renews it. Request a page beyond the end, so that the response is
+        // empty.
         let request = v1::DescribeBackupRequest { point: self.id, from: u64::MAX };
         let mut result = Ok(());
         for &node in &self.nodes {

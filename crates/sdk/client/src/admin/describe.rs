@@ -59,8 +59,8 @@ pub struct ClusterDescription {
     pub cluster_id: String,
     /// The node that produced this description.
     pub answering_node: u64,
-    /// Whether that node was removed, or is cut off from the majority. Nodes and leaders that it
-    /// reports as missing may then be working.
+    /// Whether `answering_node` was removed, or is cut off from the majority. Nodes and leaders
+    /// that it reports as missing may then be working.
     pub is_isolated: bool,
     /// The time of the last complete backup, in milliseconds since 1970.
     pub last_backup_ms: Option<i64>,
@@ -76,7 +76,7 @@ pub struct ClusterDescription {
     pub partitions: u32,
     /// Whether the cluster has no problems.
     pub is_healthy: bool,
-    /// The cluster's problems. Each is serialized as its sentence.
+    /// The cluster's health problems. Each is serialized as its human-readable message.
     #[serde(serialize_with = "as_sentences")]
     pub problems: Vec<Problem>,
     /// Replica moves that are planned but have not started yet.
@@ -98,7 +98,7 @@ pub struct ClusterDescription {
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
     /// not report this.
     pub traffic: Option<Traffic>,
-    /// The weaknesses of the responding node's settings.
+    /// Warnings about weak settings of the responding node.
     pub warnings: Vec<NodeWarning>,
 }
 

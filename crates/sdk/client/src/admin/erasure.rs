@@ -12,7 +12,8 @@ use crate::{Error, Result};
 pub struct NewErasure {
     /// 1 to 1,000 keys.
     pub keys: Vec<Bytes>,
-    /// Names, aliases, or patterns with `*`. Their dead-letter topics and snapshots are added.
+    /// The topics in which to erase: names, aliases, or patterns with `*`. The erasure also covers
+    /// their dead-letter topics and snapshots.
     pub topics: Vec<String>,
     /// A reference for the receipt and the audit log.
     pub ticket: Option<String>,

@@ -19,12 +19,14 @@ mod describe;
 
 pub use describe::{GroupDescription, GroupMember, GroupPartition};
 
-/// How long a list waits for a missing coordinator. An election takes about a second.
+/// How long a listing of groups or transactions waits for a shard that has no coordinator. The
+/// election of a new one takes about a second.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
-/// How often the nodes are queried during that wait.
+/// How often the nodes are queried again while a listing waits for a coordinator.
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Which part of a list one node's response covers.
+/// The shards that one node's response to a listing covers. Each node lists only what it
+/// coordinates, so a listing is complete only once the responses cover all `required_shards`.
 pub(super) struct Coverage<'a> {
     /// The shards whose coordinator is this node.
     pub(super) covered_shards: &'a [u32],
@@ -77,7 +79,8 @@ impl Admin {
         Ok(groups.into_values().collect())
     }
 
-    /// Responses that together cover every coordinator.
+    /// Sends `request` to all live nodes, and repeats that until their responses together cover
+    /// every coordinator: see [`Coverage`].
     pub(super) async fn query_coordinators<Q: Rpc>(
         &self,
         request: Q,
@@ -110,7 +113,8 @@ impl Admin {
 
     /// The responses of all reachable nodes. Fails if there is none, or one rejects the request.
     async fn query_live_nodes<Q: Rpc>(&self, request: Q) -> Result<Vec<Q::Response>> {
-        // The set of live nodes may have changed since the last periodic refresh.
+        // Refresh first, because the set of live nodes may have changed since the last periodic
+        // refresh.
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let calls = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
@@ -258,7 +262,7 @@ impl Admin {
     /// `GROUP_NOT_EMPTY` if a member subscribes to the topic, `UNKNOWN_GROUP`, `UNKNOWN_TOPIC`.
     pub async fn delete_offsets(&self, group: &str, topic: &str) -> Result<()> {
         let action = format!("delete positions of group {group:?}");
-        // The cached metadata may lack partitions that were added.
+        // Query a node, because the cached metadata may lack partitions that were added.
         let topic = refresh::lookup(&self.shared, topic).await?;
         let partitions = vec![v1::TopicPartitions {
             topic_id: topic.id.to_bytes().to_vec().into(),

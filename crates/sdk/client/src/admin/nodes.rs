@@ -18,12 +18,13 @@ pub enum NodeChange {
     Drain {
         /// When the drain ends at the latest: after 1 s to 7 days.
         span: Duration,
-        /// Whether a restart ends it. A longer drain without this flag then stays in effect.
+        /// Whether a restart of the node ends this drain. If the node also has a longer drain
+        /// without this flag, that one stays in effect.
         until_restart: bool,
         /// Whether to drain the node even if shards need it.
         force: bool,
     },
-    /// Makes only the check of a drain, and changes nothing.
+    /// Checks whether the node could stop now, as `Drain` does, but changes nothing.
     CheckStop,
     /// Makes the node active again. A node that is being decommissioned stays in the cluster.
     Activate,

@@ -7,7 +7,8 @@ use super::Admin;
 use crate::Result;
 use crate::call::Target;
 
-/// Above this size, finding the leader first is cheaper than a redirect.
+/// Maximum bytes of batches in a step that is sent to an arbitrary node. A redirect sends the
+/// batches again, so for a larger step it is cheaper to find the leader first.
 const REDIRECTED_BYTES_MAX: usize = 64 << 10;
 
 impl Admin {
@@ -21,7 +22,8 @@ impl Admin {
         if let Some(Step::Partition(step)) = &request.step
             && step.batches.len() > REDIRECTED_BYTES_MAX
         {
-            // The same step without its data follows the redirects to the leader.
+            // Find the leader by sending a copy of the step without its data, which is cheap to
+            // redirect.
             let empty_step =
                 v1::RestorePartition { batches: <_>::default(), checkpoint: None, ..step.clone() };
             let probe =

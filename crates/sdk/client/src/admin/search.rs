@@ -13,16 +13,16 @@ use crate::call::Target;
 use crate::record::{Record, TopicPartition};
 use crate::shared::Shared;
 
-/// How long a node may let a page wait. It is below the timeout of an attempt, so that the node's
-/// reason reaches the caller.
+/// The server-side timeout of the request for one page, in milliseconds. It is shorter than the
+/// client's timeout for an attempt, so that the caller gets the node's reason for a failure.
 const PAGE_TIMEOUT_MS: u32 = 5_000;
 
-/// What the events of a [`Search`] have: an id of 1 to 512 bytes, which is compared exactly.
+/// What a [`Search`] looks for: an id of 1 to 512 bytes, which is compared exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SearchKey {
-    /// This id. An event that states none has the id `topic/partition@offset`.
+    /// Matches the event's own id. An event without one has the id `topic/partition@offset`.
     EventId(String),
-    /// This correlation id. An event that states none has its own id as its correlation id.
+    /// Matches the event's correlation id. For an event without one, its own id is compared.
     CorrelationId(String),
 }
 

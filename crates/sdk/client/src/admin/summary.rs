@@ -20,7 +20,8 @@ impl Admin {
         request: SummaryRequest,
         wait: Duration,
     ) -> Result<(Vec<SummaryResponse>, Vec<u64>)> {
-        // The set of live nodes may have changed since the last periodic refresh.
+        // Query a node, because the set of live nodes may have changed since the last periodic
+        // refresh.
         let (from, metadata) = refresh::from_any_node(&self.shared, Vec::new()).await?;
         self.shared.view.merge(&metadata, &from)?;
 

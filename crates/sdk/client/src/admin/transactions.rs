@@ -21,7 +21,8 @@ impl Admin {
             .await?;
         let mut transactions: Vec<_> =
             responses.into_iter().flat_map(|it| it.transactions).collect();
-        // A deposed coordinator may still list an earlier transaction of the same id.
+        // A deposed coordinator may still list an earlier transaction of an id, so keep only the
+        // transaction with the highest number for each id.
         transactions.sort_by(|a, b| a.id.cmp(&b.id).then(b.number.cmp(&a.number)));
         transactions.dedup_by(|later, first| later.id == first.id);
         Ok(transactions)

@@ -12,7 +12,8 @@ use super::{ConsumerEvent, Rebalance};
 use crate::position::Start;
 use crate::{Error, Result, reader};
 
-/// A worker keeps several records in memory for each handler, so their number needs a bound.
+/// Maximum number of concurrent handlers on a queue. A worker keeps several records in memory for
+/// each handler, so this bounds its memory.
 const QUEUE_CONCURRENCY_MAX: usize = 65_536;
 
 /// Where a group without a position starts, in each partition.
@@ -76,7 +77,8 @@ type Listener<T> = Arc<dyn Fn(T) + Send + Sync>;
 pub(super) struct Config {
     pub(super) group: Arc<str>,
     pub(super) queue: Option<Arc<str>>,
-    /// The last method of the builder that was called and applies only to groups.
+    /// The name of the last builder method that was called and applies only to groups. If it is
+    /// set, a subscription to a queue is rejected.
     pub(super) group_option: Option<&'static str>,
     pub(super) topics: Vec<String>,
     pub(super) patterns: Vec<Pattern>,

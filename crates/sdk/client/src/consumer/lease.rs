@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// `None` while the consumer is not a member. It then has no partitions, and its stream must
-    /// still return errors and its end.
+    /// When the lease ends. It is `None` while the consumer is not a member. The lease then blocks
+    /// nothing, because the consumer has no partitions, and its stream must still yield errors.
     end: Mutex<Option<Instant>>,
     consumer: AtomicWaker,
 }

@@ -49,7 +49,8 @@ const TICK: Duration = Duration::from_millis(200);
 pub(super) enum Command {
     /// Rejoins the group after a processing timeout.
     Rejoin,
-    /// Returns the positions that a transaction must store, with the member epoch of the same moment.
+    /// Returns the positions that a transaction must store, and the request that commits them. They
+    /// are read together, so that the request has the member epoch under which they were reached.
     Positions(oneshot::Sender<(v1::CommitOffsetsRequest, Vec<Commit>)>),
     /// Continues all partitions at the positions that the group has stored.
     Rewind(oneshot::Sender<()>),
@@ -232,7 +233,7 @@ impl Member {
             }
             Some(Command::Positions(reply)) => {
                 let commits = self.table.commits(now);
-                // The future of `Pipe::step` may have been dropped.
+                // The send fails only if the future of `Pipe::step` was dropped, which is allowed.
                 let _ = reply.send((self.commit_request(&commits), commits));
             }
             Some(Command::Rewind(done)) => {
@@ -240,7 +241,7 @@ impl Member {
                 self.lookups.clear();
                 self.config.notify_rebalance(super::Rebalance::Lost(lost_partitions));
                 self.apply_assignment();
-                // The future of `Pipe::step` may have been dropped.
+                // The send fails only if the future of `Pipe::step` was dropped, which is allowed.
                 let _ = done.send(());
             }
             Some(Command::Shutdown { deadline, done }) => {
@@ -281,8 +282,9 @@ impl Member {
              {cause}{hint}"
         );
 
-        // `leave_if_stuck` does not see a message that was acknowledged before this task could
-        // run again. A worker counts the loss as a crash instead.
+        // If the application blocked this task for longer than the processing timeout, report that
+        // timeout here. `leave_if_stuck` misses it if the slow message was acknowledged before this
+        // task could run again. A worker counts the loss as a crash instead.
         let is_overdue = pause >= self.config.processing_timeout && !self.config.is_worker;
         let first_uncommitted = self.table.first_uncommitted();
         self.reset_membership(why);
@@ -309,7 +311,8 @@ impl Member {
 
     /// Warns if the coordinator has been unreachable for a long time.
     fn warn_if_stalled(&mut self, now: Instant) {
-        // A member that has left after a processing timeout does not try to reach it.
+        // A member that has left after a processing timeout does not try to reach the coordinator,
+        // so it has no outage to report.
         let outage = if self.is_stuck { None } else { self.session.outage() };
         let Some(Outage { since, cause, .. }) = outage else {
             self.stall = StallWarning::default();

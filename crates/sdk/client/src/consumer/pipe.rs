@@ -21,10 +21,10 @@ use crate::record::Record;
 use crate::transactor::Transactor;
 use crate::{Error, Result};
 
-/// How long a step waits for its first event. Positions that have only passed markers and aborted
-/// records are stored after this time.
+/// How long a step waits for its first event. Without an event, the step still stores the positions
+/// that have advanced over transaction markers and aborted records.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// How long a step waits for more events.
+/// How long a step waits for more events after its first one.
 const LINGER: Duration = Duration::from_millis(10);
 
 type HandlerResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
@@ -59,7 +59,7 @@ pub struct Pipe {
     /// Whether the next step must recover, because an earlier one has failed or is not known to have
     /// committed what it had taken.
     is_in_doubt: bool,
-    /// The final error.
+    /// The error that closed the pipe. Every further step returns it.
     closed_by: Option<Error>,
 }
 
@@ -108,7 +108,8 @@ impl Pipe {
             Err(error) => StepError::Handler(error),
         };
 
-        // Recover now, because the open transaction delays readers. Otherwise the next step does.
+        // Recover now, because the open transaction delays readers. If the recovery fails, the next
+        // step repeats it.
         match Box::pin(self.recover()).await {
             Err(error) if is_fenced(&error) => Err(self.close_if_final(error).await),
             Ok(()) | Err(_) => Err(failure),
@@ -140,7 +141,7 @@ impl Pipe {
         self.recover().await?;
         let first_batch = self.consumer.next_batch(1, FIRST_WAIT).await;
         if first_batch.is_err() {
-            // A partition that has failed is read again only after the recovery.
+            // Make the next step recover, because only that restarts a partition that has failed.
             self.is_in_doubt = true;
         }
         let mut messages = first_batch?.messages;
@@ -157,7 +158,8 @@ impl Pipe {
     }
 
     async fn commit(&mut self, handles: &[Arc<Handle>], output: PipeOutput) -> Result<()> {
-        // From here on, a revoked partition is kept because its position is not stored yet.
+        // Acknowledge the messages, which advances the positions. That does not release a revoked
+        // partition yet, because the member keeps it while its position is not stored.
         for handle in handles {
             handle.ack_later();
         }
@@ -227,7 +229,7 @@ impl Pipe {
         }
 
         self.closed_by = Some(error.clone());
-        // The group removes the member in any case.
+        // Ignore a failure to leave: the group removes the member when its session expires.
         let _ = self.consumer.close(Duration::ZERO).await;
         StepError::Closed(error)
     }

@@ -153,7 +153,8 @@ impl Consumer {
             tokio::select! {
                 biased;
                 _ = &mut stop, if outcome.is_none() => outcome = Some(Ok(())),
-                // It precedes the branches that are always ready while there is a backlog.
+                // The select is biased, so pruning must precede the branches below. They are always
+                // ready while there is a backlog, and would starve it.
                 _ = prune.tick(), if outcome.is_none() => waiting.forget_leaving(),
                 Some((key, result)) = next_finished, if is_running => {
                     // The first error is the result of the run.
@@ -286,8 +287,9 @@ impl Waiting {
         while let Some(message) = busy.get_mut().pop_front() {
             self.messages -= 1;
             self.bytes -= bytes_of(&message);
-            // The next owner of the partition handles it. The previous message of the key may have
-            // been left to that owner too, and this one must not overtake it.
+            // Drop the message if its partition is being released: the next owner handles it. The
+            // previous message of the key may have been left to that owner too, and this one must
+            // not overtake it.
             if !message.handle.is_leaving() {
                 return Some(message);
             }

@@ -52,13 +52,13 @@ impl TransportErrorKind {
             };
         }
 
-        // A port that requires TLS closes other connections with this code.
+        // A port that requires TLS closes a plain-text connection with `INADEQUATE_SECURITY`.
         let http2_code = error.downcast_ref().and_then(h2::Error::reason);
         if http2_code == Some(h2::Reason::INADEQUATE_SECURITY) || error.is::<HandshakeError>() {
             return Self::Tls;
         }
 
-        // `source` skips the error that an `io::Error` wraps.
+        // `io::Error::source` skips the error that it wraps, so get that error with `get_ref`.
         match error.downcast_ref().and_then(io::Error::get_ref) {
             Some(wrapped) => Self::of(wrapped),
             None => error.source().map_or(Self::Other, Self::of),
@@ -163,7 +163,7 @@ impl Error {
         }
 
         let mut causes = vec![format!("{:?}: {}", status.code(), status.message())];
-        // The error of a handshake is already the message of its status.
+        // Skip a `HandshakeError`, because its text is already the message of the status.
         if let Some(source) = status.source()
             && !source.is::<HandshakeError>()
         {

@@ -1,5 +1,6 @@
-//! Completes descriptions with the figures of the leaders. A node knows offsets, sizes and log
-//! indexes only for its own replicas. If a leader does not respond, its figures stay unknown.
+//! Completes descriptions of topics and shards by querying their leaders. A node knows offsets,
+//! sizes and log indexes only for its own replicas. If a leader does not respond, its values stay
+//! unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -48,8 +49,8 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
 /// that readers see, and the offsets in between are valid positions.
 pub async fn high_watermarks(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, u64>> {
     let mut topics = [admin.describe_topic(topic).await?];
-    // A follower's figure may be too low. Without its size, a partition counts as incomplete, so
-    // `complete_topics` queries its leader.
+    // The description may come from a follower, whose high watermark may be too low. Clear each
+    // partition's size, because `complete_topics` queries the leader of a partition without one.
     for partition in &mut topics[0].partitions {
         partition.size_bytes = None;
     }

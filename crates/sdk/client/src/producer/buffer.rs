@@ -20,7 +20,7 @@ const BUILDER_BYTES: usize = 4 << 10;
 /// A batch that may still grow.
 #[derive(Debug)]
 pub(crate) struct OpenBatch {
-    /// Increases with each batch of a producer.
+    /// The batch's number within its producer. A later batch has a higher number.
     pub(crate) id: u64,
     pub(crate) builder: BatchBuilder,
     /// When its first record was added, relative to the producer's start.
@@ -177,7 +177,7 @@ impl OpenBatch {
         let bytes = new_record.reserved_bytes.max(BUILDER_BYTES).min(new_record.batch_bytes);
         let (result_sender, result_receiver) = cell();
         Self {
-            // It is assigned when the batch is registered.
+            // A placeholder: `Buffer::append` assigns the id when it registers the batch.
             id: 0,
             builder: BatchBuilder::with_capacity(new_record.record.timestamp, bytes),
             opened_at: new_record.now,

@@ -18,16 +18,17 @@ pub(crate) struct Config {
     pub(super) acks: Acks,
     pub(super) linger: Duration,
     pub(super) batch_bytes: usize,
-    /// `None` means compress when it is worthwhile.
+    /// The codec for all batches. With `None`, the sender decides per batch whether to compress.
     pub(super) compression: Option<Codec>,
     pub(super) max_in_flight: usize,
     pub(super) buffer_bytes: usize,
     pub(super) delivery_timeout: Duration,
     pub(super) is_idempotent: bool,
-    /// `None` means the topic's limit.
+    /// Maximum size of an event in bytes. With `None`, the topic's limit applies.
     pub(super) event_bytes_max: Option<usize>,
     pub(super) stops_at_failure: bool,
-    /// The only id and epoch of a producer whose batches belong to transactions.
+    /// The producer id and epoch, if the batches belong to transactions. The transaction
+    /// coordinator has assigned them, so this producer never changes them.
     pub(super) transactional: Option<(ProducerId, ProducerEpoch)>,
 }
 
@@ -126,7 +127,8 @@ impl ProducerBuilder {
         Self { config: Config { stops_at_failure: stops, ..self.config }, ..self }
     }
 
-    /// Makes this the producer of one epoch of a transactional id. A failure ends that epoch.
+    /// Makes the producer write transactional batches with this id and epoch. It stops at the first
+    /// failure, because continuing after a sequence gap needs a new epoch from the coordinator.
     pub(crate) fn transactional(mut self, id: ProducerId, epoch: ProducerEpoch) -> Self {
         self.config.transactional = Some((id, epoch));
         self.stop_at_failure(true)

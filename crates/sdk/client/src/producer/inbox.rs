@@ -28,7 +28,8 @@ pub(crate) struct Inbox {
     /// Buffers that the sender must check.
     announced: Mutex<Vec<Arc<Buffer>>>,
     wake: Notify,
-    /// Batches below this number do not linger.
+    /// Batches whose id is below this value are sent without lingering, because a flush awaits
+    /// them.
     flush_below: AtomicU64,
     is_closed: AtomicBool,
     /// Whether the sender task has ended.

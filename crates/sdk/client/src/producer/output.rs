@@ -57,14 +57,16 @@ impl PipeOutput {
                 deliveries.push(producer.enqueue_to(topic, record).await?);
             }
             producer.flush().await?;
-            // A flush does not report the batches that had failed before it.
+            // Check each delivery too, because a flush does not report the batches that had already
+            // failed when it began.
             for delivery in deliveries {
                 delivery.await?;
             }
             Ok(())
         };
 
-        // The records after the first failure only report that the producer is closed.
+        // Prefer the error that stopped the producer. The records after the first failure only
+        // report that the producer is closed.
         delivering
             .await
             .map_err(|error| producer.handle.inbox.stopped_by().cloned().unwrap_or(error))

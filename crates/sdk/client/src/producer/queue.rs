@@ -72,7 +72,8 @@ impl<B, R> Slot<B, R> {
     }
 }
 
-/// A batch number that no batch reaches.
+/// A batch number above all real ones. As a bound in `Identity::Broken`, it means that no batch is
+/// affected.
 const NO_BATCH: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,7 +198,8 @@ impl<B, R: Copy + Eq> Queue<B, R> {
     pub(crate) fn take_next(&mut self, route: R) -> Option<Sending<'_, B>> {
         let first_number = self.slots.front()?.number;
         let index = self.slots.iter().position(|slot| slot.in_flight.is_none())?;
-        // The batch must follow all earlier batches on the same stream, and no later batch.
+        // To keep the order, all earlier batches must be in flight on `route`, and no later batch
+        // may be in flight on any stream.
         let keeps_order = self.slots.range(..index).all(|slot| slot.in_flight == Some(route))
             && self.slots.range(index..).all(|slot| slot.in_flight.is_none());
         let slot = self.slots.get_mut(index).expect("found above");

@@ -160,7 +160,8 @@ impl Sender {
         let tick_at = if !is_idle {
             self.next_tick
         } else if self.client.channels.topic_changes().is_some() {
-            // A broker in this process cannot become unresponsive.
+            // The in-memory test broker cannot become unresponsive, so an idle sender needs no
+            // tick.
             now + crate::clock::FOREVER
         } else {
             now + UNRESPONSIVE_AFTER

@@ -14,7 +14,8 @@ use crate::{Error, Result};
 
 /// The `name` with which [`Queues::look_up`] returns all queues.
 pub(super) const ALL_QUEUES: &str = "";
-/// The bound on a caller's wait. It is far above the longest delay, and cannot overflow an instant.
+/// The upper bound to which a caller's wait is clamped, 100 years. It is far above the longest
+/// delay of a record, and adding it to an `Instant` cannot overflow.
 pub(super) const WAIT_MAX: Duration = FOREVER.saturating_mul(100);
 
 /// The queues of a cluster. Cheap to clone. Calls that have no timeout of their own are retried
@@ -30,7 +31,8 @@ impl Queues {
         Self { shared, validate_only: false }
     }
 
-    /// An empty `topic` or `name` selects all.
+    /// Requests the queues called `name` on `topic` from a node, bypassing the cache. An empty
+    /// `topic` selects all topics, and an empty `name` all queues.
     pub(super) async fn look_up(&self, topic: &str, name: &str) -> Result<v1::ListQueuesResponse> {
         let topic = topic.to_owned();
         let name = name.to_owned();
@@ -55,7 +57,7 @@ impl Queues {
     }
 }
 
-/// The last queue with this name. `topic` is only for the error.
+/// The last of `queues` that is called `name`. `topic` appears only in the error message.
 pub(super) fn find_queue(queues: &[v1::Queue], topic: &str, name: &str) -> Result<v1::Queue> {
     check_name(name).map_err(rejected)?;
     queues
@@ -77,7 +79,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
     is_rejected && error.retry() == Retry::Never && !error.is_unavailable()
 }
 
-/// Rounds up, so that nothing is early.
+/// Converts to milliseconds, rounding up so that no delay or pause ends early.
 pub(super) fn millis(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
 }

@@ -12,7 +12,8 @@ use super::calls::{Queues, find_queue, is_permanent};
 use crate::call::Target;
 use crate::{Result, backoff};
 
-/// How long a partition without a response is waited for. It covers an election.
+/// How long the nodes are queried for a partition that no leader has described yet. It is long
+/// enough for an election.
 const LEADERS_WAIT: Duration = Duration::from_secs(3);
 
 /// A queue and its state.
@@ -22,7 +23,8 @@ pub struct QueueDescription {
     pub queue: Queue,
     /// The partitions whose leaders responded, by index.
     pub partitions: Vec<QueuePartition>,
-    /// The other partitions. Their records are in no sum.
+    /// The indexes of the partitions whose leaders did not respond. [`Self::sum`] does not count
+    /// their records.
     pub unavailable: Vec<u32>,
 }
 
@@ -74,11 +76,13 @@ impl Queues {
             // Fail if the queue does not exist.
             find_queue(&queues, topic, name)?;
         }
-        // For a named queue, the nodes report the missing permission.
+        // Omit the queues whose state the caller may not see. A queue that was requested by name is
+        // kept, so that the nodes report the missing permission.
         queues.retain(|queue| name.is_some() || !queue.is_state_hidden);
 
         let mut descriptions = Vec::new();
-        // One request covers all topics, or else one topic of an alias.
+        // A request names either one topic or all topics. If `topic` is an alias, each of its
+        // topics therefore needs a request of its own.
         for queues in queues.chunk_by(|a, b| topic.is_none() || a.topic == b.topic) {
             let request = v1::DescribeQueuesRequest {
                 topic: if topic.is_some() { queues[0].topic.clone() } else { String::new() },

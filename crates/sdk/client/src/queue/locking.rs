@@ -15,7 +15,8 @@ use super::settle::Receipt;
 use crate::channels::Class;
 use crate::{Record, Result};
 
-/// How long locked records wait for the application. It is well below the shortest lock.
+/// How long locked records wait for the application to take them, before they are deferred. It is
+/// well below the shortest lock time, so that their locks are still valid then.
 const OFFER_TIME: Duration = Duration::from_millis(200);
 
 /// A record that a queue has locked for this receiver.
@@ -25,9 +26,11 @@ pub struct Locked {
     pub record: Record,
     /// The receipt with which it is settled.
     pub receipt: Receipt,
-    /// Counts from 1, and includes this delivery unless the record is exhausted.
+    /// How often the record has been delivered, from 1. This delivery counts, unless
+    /// `is_exhausted`.
     pub deliveries: u32,
-    /// The receiver must not handle the record, but store its dead letter and then ack it.
+    /// Whether the record has no deliveries left. The receiver must then not handle it, but store
+    /// its dead letter and ack it.
     pub is_exhausted: bool,
     /// The record may have crashed earlier receivers, so handle it while nothing else is handled.
     pub is_alone: bool,

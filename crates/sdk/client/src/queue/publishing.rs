@@ -193,7 +193,8 @@ impl Queues {
         self.shared.call_leader("cancel a record of", (&topic, partition), request).await.map(drop)
     }
 
-    /// The queue for [`Self::wait_settled`]. Call it before the event is published.
+    /// Looks up the queue to pass to [`Self::wait_settled`], and checks that it delivers events of
+    /// `event_type`. Call it before the event is published.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`; `INVALID_QUEUE` if its `types` exclude the event.
@@ -298,7 +299,8 @@ impl Queues {
         offset: u64,
         deadline: Instant,
     ) -> Result<Handling> {
-        // The topics differ if an alias has changed since the queue was looked up.
+        // If an alias has changed since the queue was looked up, the record went to another topic.
+        // Use the queue of that topic.
         if *queue.topic != **topic {
             *queue = self.cached_queue(topic, &queue.name).await?;
         }
@@ -331,7 +333,8 @@ impl Queues {
             if error.is_not_found() {
                 self.shared.queues.clear();
                 let current = self.cached_queue(topic, &queue.name).await?;
-                // In a new topic of the same name, the offset is that of another record.
+                // A reset gives the queue a new id, so retry with that id. Do not retry if the
+                // topic was created again, because `offset` then names another record.
                 if current.topic_id == queue.topic_id && current.queue_id != queue.queue_id {
                     *queue = current;
                     continue;

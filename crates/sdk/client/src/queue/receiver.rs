@@ -29,18 +29,22 @@ use crate::stall::StallWarning;
 use crate::tasks::{Task, spawn_detached, spawn_owned};
 use crate::{ConnectionState, Error, IntoName, Result, backoff};
 
-/// How often a node with ready partitions is queried for further ones.
+/// The pause before the next `Wait` call to a node that has reported ready partitions.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause before the next `Wait` after a `Receive` without records.
 const EMPTY_RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 /// How long the first `Receive` waits for the slower nodes. Otherwise, receivers that are used only
 /// once would drain the nearest node before any other.
 const FAIRNESS_WAIT: Duration = Duration::from_millis(50);
-/// How long an empty result, or `close`, waits for the slower nodes.
+/// How long after the first node's response a call waits for the other nodes, before it returns no
+/// records. It is also the timeout of [`Receiver::close`], and the time for which all leaders must
+/// fail before the state becomes `Reconnecting`.
 const OTHERS_WAIT: Duration = Duration::from_secs(2);
-/// How long an empty result waits for a `Receive` in flight.
+/// How long after its deadline a call waits for a `Receive` in flight, before it returns no
+/// records.
 const RECEIVE_WAIT: Duration = Duration::from_secs(5);
-/// The number of consecutive failures that a reset can cause, until every node knows of it.
+/// How many consecutive "not found" errors of a node are retried before it counts as probed. A
+/// reset gives a queue a new id, and causes these errors until the node and the client know it.
 const FAILURES_EXPECTED: u32 = 6;
 
 /// Receives the records of one or several queues. See [`Queues::receiver`].
@@ -49,7 +53,7 @@ pub struct Receiver {
     client: Queues,
     /// Pairs of a topic or an alias, and the name of a queue.
     subscriptions: Vec<(Arc<str>, Arc<str>)>,
-    /// The fields that all requests share.
+    /// The template of each `Receive` request, with the receiver's name and its byte limit.
     request: v1::ReceiveRequest,
     /// The topics of the aliases at the last lookup. `None` if another lookup is needed.
     aliases: Option<Vec<Arc<[Arc<str>]>>>,
@@ -65,7 +69,8 @@ pub struct Receiver {
     /// The latest `Receive`, and the time at which it is overdue.
     current: Option<(Source, Instant)>,
     throttled_until: Instant,
-    /// Each task that may hold locks is subscribed.
+    /// Lets [`Self::close`] wait for the tasks that may hold locks. Each task keeps a subscription
+    /// to this channel until it ends. No value is ever sent.
     locking: watch::Sender<()>,
     state: watch::Sender<ConnectionState>,
     stall: StallWarning,
@@ -84,7 +89,8 @@ struct Source {
 #[derive(Debug, Default)]
 struct Node {
     wait: Option<Task<Result<v1::WaitReadyResponse>>>,
-    /// Whether the first `Wait` has ended. That call returns immediately.
+    /// Whether the node's probe has ended. The probe is its first `Wait` call, which returns
+    /// immediately instead of long-polling.
     is_probed: bool,
     /// The earliest time for the next `Wait`.
     paused_until: Option<Instant>,
@@ -100,7 +106,7 @@ struct Failure {
 }
 
 impl Failure {
-    /// The failures so far, followed by one more.
+    /// Adds one failure with `error` to the `earlier` consecutive failures, if there were any.
     fn after(earlier: Option<Self>, error: Error) -> Self {
         match earlier {
             Some(Self { since, count, .. }) => {
@@ -213,7 +219,7 @@ impl Receiver {
         self.unreached.clone()
     }
 
-    /// Without `max`, it returns when it would start a `Receive`.
+    /// Drives the lookups and the calls to the nodes, until `goal` is reached or `wait` has passed.
     async fn run(&mut self, max: Option<usize>, wait: Duration) -> Result<Vec<Locked>> {
         if max == Some(0) || self.subscriptions.is_empty() {
             return Err(Error::invalid(
@@ -399,7 +405,8 @@ impl Receiver {
     fn on_ready(&mut self, id: NodeId, ready: &[v1::ReadyPartition]) {
         let node = self.nodes.entry(id).or_default();
         let now = Instant::now();
-        // With ready partitions, the next `Receive` shows whether the node has recovered.
+        // Only a response without ready partitions clears the node's failure. Otherwise, the next
+        // `Receive` shows whether the node has recovered.
         if ready.is_empty() {
             node.failure = None;
             node.paused_until = None;
@@ -425,8 +432,9 @@ impl Receiver {
         }
     }
 
-    /// The time from which the nodes that are not probed yet are no longer waited for, which is at
-    /// least `earliest`. `None` while no node has responded.
+    /// When to stop waiting for the probes of the live nodes: at `earliest` if all have ended, and
+    /// otherwise `timeout` after the first response, but not before `earliest`. `None` if probes
+    /// are outstanding and no node has responded yet.
     fn probed_at(&self, earliest: Instant, timeout: Duration) -> Option<Instant> {
         let is_probed = |id| self.nodes.get(&id).is_some_and(|node| node.is_probed);
         if self.client.shared.view.load().live_nodes().all(is_probed) {
@@ -454,7 +462,8 @@ impl Receiver {
     }
 
     fn start_receive(&mut self, max: usize) {
-        // The node may be frozen. If it is not, it reports its other partitions again.
+        // If the previous `Receive` is overdue, its node may be frozen, so forget that node's ready
+        // partitions. A node that still works reports them again.
         if let Some((overdue, _)) = self.current.take() {
             self.ready.retain(|it| it.node != overdue.node);
         }
@@ -512,7 +521,8 @@ impl Receiver {
         }
 
         let node = self.nodes.entry(id).or_default();
-        // A long poll would show only at its end that the node has recovered.
+        // Cancel the node's long poll, which would show only at its end that the node has
+        // recovered. The next `Wait` call returns immediately.
         node.wait = None;
         let failure = Failure::after(node.failure.take(), error);
         node.is_probed |= !is_stale || failure.count > FAILURES_EXPECTED;
@@ -540,7 +550,8 @@ impl Receiver {
             }
         }
 
-        // A node without a majority still responds, but leads nothing.
+        // A node that is cut off from the majority still responds, but leads nothing. If only
+        // isolated nodes respond, any node's failure therefore counts for every leader.
         let is_isolated = self.client.shared.view.is_isolated();
         leaders
             .into_iter()
@@ -585,7 +596,8 @@ impl Receiver {
             self.publish_state(self.client_state());
         }
 
-        // After a reset, nodes reject the old id. Only a lookup shows that the queue is missing.
+        // Do not return "not found": after a reset, nodes reject the queue's old id with that
+        // error. Only the next lookup shows whether the queue was really deleted.
         if affects_all && !error.is_not_found() { Err(error) } else { Ok(()) }
     }
 

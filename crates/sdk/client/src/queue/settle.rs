@@ -184,7 +184,8 @@ impl Queues {
         };
 
         let response = match call(self.shared.topic(topic).await?.id).await {
-            // The receipt may belong to a new topic of the same name.
+            // The cached topic was deleted. The receipt may belong to a new topic of that name, so
+            // retry with the current id.
             Err(error) if error.code() == Some(ErrorCode::UnknownTopicId) => {
                 call(self.shared.current_topic(topic).await?.id).await?
             }

@@ -17,7 +17,8 @@ use crate::position::{End, Start};
 use crate::shared::Shared;
 use crate::{Error, Result, backoff};
 
-/// How long resolved partitions wait for the remaining ones.
+/// How long [`Search::resolve_available`] waits for the bounds of all partitions, before it is
+/// satisfied with those of some.
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// Allowed clock skew between clients and nodes.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -274,8 +275,8 @@ enum OffsetKind {
     EndAtTime,
 }
 
-/// The latest offset is queried first, so that records written between the queries are read instead
-/// of skipped.
+/// The order in which a leader is queried. The latest offset must be first, so that records written
+/// between the queries are read instead of skipped.
 const OFFSET_QUERIES: [OffsetKind; 4] =
     [OffsetKind::Latest, OffsetKind::Earliest, OffsetKind::StartAtTime, OffsetKind::EndAtTime];
 

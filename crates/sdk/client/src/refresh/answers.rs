@@ -93,7 +93,8 @@ impl<'a> HedgedMetadataRequest<'a> {
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
         self.in_flight.push(Box::pin(async move {
             let mut result = client.once_at(&target, client.repeatable_timeout(), request).await;
-            // An open channel reconnects by itself, possibly to another cluster.
+            // Check the cluster id of every response, because an open channel reconnects by itself,
+            // possibly to another cluster.
             if let Ok(response) = &result
                 && let Err(error) = client.channels.check_id(&target, &response.cluster_id)
             {

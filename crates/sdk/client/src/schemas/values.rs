@@ -16,10 +16,10 @@ use crate::{Error, Result};
 pub struct SchemaSource {
     /// The language of the text.
     pub format: SchemaFormat,
-    /// At most 1 MiB. A Protobuf schema is the text of a `.proto` file, or a `FileDescriptorProto`
-    /// in base64.
+    /// The schema's text, at most 1 MiB. A Protobuf schema is the text of a `.proto` file, or a
+    /// `FileDescriptorProto` in base64.
     pub text: String,
-    /// At most 100, including the references of the referenced schemas.
+    /// The schemas that the text refers to: at most 100, including their own references.
     pub references: Vec<SchemaReference>,
 }
 
@@ -67,7 +67,8 @@ pub struct NewSchema {
     pub id: Option<u32>,
     /// The number that the version gets. Only in the mode `IMPORT` may it differ from the next one.
     pub version: Option<u32>,
-    /// The level that the subject gets if this is its first version, unless it already sets one.
+    /// The compatibility level that the subject gets if this is its first version, unless it
+    /// already sets one.
     pub initial_compatibility: Option<Compatibility>,
     /// The policy that the subject gets if this is its first version, unless it already sets one.
     pub initial_policy: Option<CompatibilityPolicy>,
@@ -85,16 +86,17 @@ pub struct SchemaCheck {
     pub source: SchemaSource,
     /// Compares with this version only. `None` compares as a registration does.
     pub against: Option<VersionAt>,
-    /// Used instead of the subject's level.
+    /// A compatibility level to use instead of the subject's.
     pub compatibility: Option<Compatibility>,
-    /// Used instead of the subject's policy.
+    /// A compatibility policy to use instead of the subject's.
     pub policy: Option<CompatibilityPolicy>,
 }
 
 /// The result of a compatibility check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CheckedSchema {
-    /// Empty if the schema is compatible. At most 1,000, those of the newest version first.
+    /// The incompatibilities: at most 1,000, those with the newest version first. The list is empty
+    /// if the schema is compatible.
     pub findings: Vec<SchemaFinding>,
     /// The level that was applied.
     pub compatibility: Compatibility,
@@ -107,7 +109,7 @@ pub struct CheckedSchema {
 pub struct SubjectSummary {
     /// The latest version that is not deleted, or if there is none, the latest deleted one.
     pub latest: SchemaVersion,
-    /// The format of that version.
+    /// The format of `latest`.
     pub format: SchemaFormat,
     /// The number of versions that are not deleted.
     pub versions: u32,
@@ -118,9 +120,9 @@ pub struct SubjectSummary {
 /// The settings of a subject or of the registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct DescribedSettings {
-    /// What is set explicitly.
+    /// The settings that are set explicitly.
     pub own: SchemaSettings,
-    /// What applies.
+    /// The settings in effect, including inherited values and defaults.
     pub effective: EffectiveSettings,
 }
 

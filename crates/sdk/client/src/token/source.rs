@@ -12,11 +12,14 @@ use quipu_types::Secret;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tonic::codegen::http::HeaderValue;
 
-/// A node accepts 16 KiB of headers, and the other headers of a call need less than 1 KiB.
+/// Maximum length of a token in bytes. A node accepts 16 KiB of headers, and the other headers of a
+/// call need less than 1 KiB.
 const TOKEN_BYTES_MAX: usize = 15 << 10;
-/// How an API token and a JWT start.
+/// The first characters of an API token and of a JWT. They identify a token that was given by
+/// mistake as the path of a token file.
 const TOKEN_PREFIXES: [&str; 2] = ["qt_", "eyJ"];
-/// Some editors write it at the start of a file.
+/// The Unicode byte order mark, which some editors write at the start of a file. It is not part of
+/// the token.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Where a client gets its token: an API token or a JWT.
@@ -136,8 +139,8 @@ async fn read_bounded(input: impl AsyncRead + Unpin) -> std::io::Result<Secret> 
 async fn read_file(path: &Path) -> Result<Secret, String> {
     let reading = async { read_bounded(tokio::fs::File::open(path).await?).await };
     let result = reading.await;
-    // A runtime that shuts down cancels file operations, and drops this task next. A warning would
-    // blame the file.
+    // A runtime that shuts down cancels file operations. Returning that error would log a warning
+    // that blames the file, so wait until the runtime drops this task.
     if result.is_err() && is_runtime_shutting_down().await {
         return std::future::pending().await;
     }
@@ -152,7 +155,8 @@ async fn read_file(path: &Path) -> Result<Secret, String> {
     })
 }
 
-/// A runtime that shuts down cancels every new blocking task.
+/// Whether the current runtime is shutting down. Tokio then cancels every new blocking task, which
+/// an empty task detects.
 async fn is_runtime_shutting_down() -> bool {
     tokio::task::spawn_blocking(|| ()).await.is_err()
 }
@@ -168,7 +172,8 @@ async fn run_command(command: &str) -> Result<Secret, String> {
     let (output, status) =
         running.await.map_err(|error| format!("run the token command: {error}"))?;
 
-    // A command whose output is too long fails because its pipe is closed.
+    // If the output is too long, `read_bounded` closes the pipe, which can make the command fail.
+    // Return the output in that case, so that the caller reports its length as the cause.
     if !status.success() && output.expose().len() <= TOKEN_BYTES_MAX {
         return Err(format!("the token command failed ({status})"));
     }

@@ -19,7 +19,8 @@ use crate::error::{BusError, REASON_CHARS_MAX, shorten};
 const EVENT_TYPE: &str = "Snapshot";
 /// Maximum number of background saves. A snapshot that is skipped is saved by a later load.
 const SAVES_MAX: usize = 64;
-/// How long a failed save, or a read of a missing or forbidden store, is not repeated.
+/// The pause before a failed save is repeated, and before a snapshot store that was missing or
+/// forbidden is read again.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// The value of a snapshot. See `docs/formats/envelope.md`.
@@ -31,14 +32,15 @@ pub(super) struct Snapshot<S> {
     pub(super) state: S,
 }
 
-/// Returns the JSON of a snapshot if it can be parsed back. A load does not wait for that check.
+/// A function that checks that a snapshot's JSON can be parsed back, and then returns the JSON. The
+/// save calls it, so that a load does not wait for the check.
 pub(super) type Encoded = Box<dyn FnOnce() -> serde_json::Result<Vec<u8>> + Send + Sync>;
 
 /// The end of an aggregate's stream of snapshots.
 pub(super) struct LastSnapshot<S> {
     /// The stream's last revision. It is 0 if the stream is empty or cannot be read.
     pub(super) head: u64,
-    /// `None` if there is no snapshot, or if it is invalid or has another tag.
+    /// The last snapshot. `None` if there is none, or if it is invalid or has another tag.
     pub(super) snapshot: Option<Snapshot<S>>,
 }
 

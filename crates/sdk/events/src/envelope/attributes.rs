@@ -31,7 +31,8 @@ pub(super) enum Attribute {
     User,
 }
 
-/// The header of each attribute, in the order of the variants.
+/// The header of each attribute. It must be in the order of the variants, because
+/// `attribute as usize` is the index.
 const HEADERS: [(Attribute, &str); 12] = [
     (Attribute::SpecVersion, "ce_specversion"),
     (Attribute::Id, "ce_id"),
@@ -48,7 +49,7 @@ const HEADERS: [(Attribute, &str); 12] = [
 ];
 
 impl Attribute {
-    /// The attribute that a field of a structured event holds.
+    /// The attribute whose `CloudEvents` name is `name`, as in a field of a structured event.
     pub(super) fn named(name: &str) -> Option<Self> {
         HEADERS.iter().map(|(attribute, _)| *attribute).find(|it| it.name() == name)
     }
@@ -58,7 +59,8 @@ impl Attribute {
         header
     }
 
-    /// The name in `CloudEvents`. Only the header `content-type` is not that name after `ce_`.
+    /// The attribute's name in `CloudEvents`: its header without `ce_`. The only header without
+    /// that prefix is `content-type`, whose attribute is `datacontenttype`.
     pub(super) fn name(self) -> &'static str {
         self.header().strip_prefix("ce_").unwrap_or("datacontenttype")
     }

@@ -61,7 +61,7 @@ pub(super) struct Tagged {
     pub(super) is_cloud_event: bool,
 }
 
-/// Returns `None` for any other value than a [`Tagged`] object.
+/// Parses `value` as a JSON object with a text field `type`. Returns `None` for any other value.
 pub(super) fn read_tagged(value: &Bytes) -> Option<Tagged> {
     #[derive(Deserialize)]
     struct Object<'a> {
@@ -72,7 +72,7 @@ pub(super) fn read_tagged(value: &Bytes) -> Option<Tagged> {
         id: Option<IgnoredAny>,
     }
 
-    // serde would also read the struct from an array.
+    // Require an object, because serde would also read the struct from an array.
     if !value.trim_ascii_start().starts_with(b"{") {
         return None;
     }

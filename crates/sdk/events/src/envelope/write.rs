@@ -10,7 +10,7 @@ use crate::error::EnvelopeError;
 
 /// The header that `CloudEvents` requires next to `ce_authid`.
 const AUTH_TYPE_HEADER: &str = "ce_authtype";
-/// The value of that header for an end user.
+/// The value of `ce_authtype` for an end user.
 const AUTH_TYPE_USER: &str = "app_user";
 /// The largest number of headers that an event gets, including those of its trace.
 const HEADERS_EXPECTED: usize = 14;
@@ -77,7 +77,7 @@ impl Envelope {
         if let Some(id) = &self.correlation_id {
             headers.push(Attribute::CorrelationId.with(id.clone())?);
         } else if self.context.correlation_id().is_none() {
-            // This event starts a chain.
+            // Without a correlation id, this event starts a chain, which gets the event's own id.
             headers.push(Attribute::CorrelationId.with(self.id.to_bytes())?);
         }
 

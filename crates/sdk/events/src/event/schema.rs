@@ -18,7 +18,8 @@ const OTHER_FIELDS: [&str; 2] = ["additionalProperties", "patternProperties"];
 #[must_use]
 pub fn schema_of<E: Event + JsonSchema>(owner: Option<&str>) -> String {
     let mut settings = SchemaSettings::draft07();
-    // The schema then stays the same when a nested Rust type is renamed.
+    // A reference would contain the name of a nested Rust type. With inlined subschemas, renaming
+    // that type does not change the schema.
     settings.inline_subschemas = true;
     let mut schema = settings.into_generator().into_root_schema_for::<E>();
     schema.insert("title".to_owned(), E::NAME.into());
@@ -28,7 +29,8 @@ pub fn schema_of<E: Event + JsonSchema>(owner: Option<&str>) -> String {
 
     let mut open = schema.to_value();
     if open["type"] == "object" && open.get("properties").is_none() {
-        // A struct without fields must be closed too, because an open object cannot be closed later.
+        // Give a struct without fields empty `properties`, so that `close` closes it too. Closing
+        // it in a later version would be an incompatible change.
         open["properties"] = Value::Object(Map::new());
     }
 
@@ -47,11 +49,12 @@ enum Coverage {
     Part,
 }
 
-/// A reference describes part of an object, so its target must not be closed. Only recursive types
-/// have references.
+/// The error of [`close`] if a `$ref` describes only part of an object. Closing its target would
+/// reject the object's other fields, so the whole schema stays open. Only recursive types have
+/// references.
 struct PartIsReference;
 
-/// Closes the objects in a schema or a list of schemas.
+/// Closes the objects in a schema or a list of schemas, so that they reject unknown fields.
 fn close(schema: &mut Value, coverage: Coverage) -> Result<(), PartIsReference> {
     if let Value::Array(schemas) = schema {
         return schemas.iter_mut().try_for_each(|schema| close(schema, coverage));

@@ -136,7 +136,8 @@ impl<T: Clone + Send + 'static> FromEvent for State<T> {
     fn from_event(call: &Call) -> Result<Self, Nack> {
         let entry = call.context.states.get(&TypeId::of::<T>());
         let Some(state) = entry.and_then(|state| state.downcast_ref::<T>()) else {
-            // The check at startup does not see the states that an application's `FromEvent` uses.
+            // The check at startup normally finds a missing state. It misses a state that is used
+            // only inside an application's own `FromEvent`.
             let reason = format!("no state of type {}: call Service::state", type_name::<T>());
             return Err(reason.into());
         };

@@ -164,7 +164,7 @@ impl Meta {
         let source = self.source.as_deref().unwrap_or_default();
         let event_type = event_type.as_bytes();
         let id = self.id.as_str();
-        // In a store, different streams may have the same id.
+        // In a store, an event id is unique only within its stream, so hash the stream's name too.
         if self.revision().is_some()
             && let Some(key) = &self.key
         {
@@ -203,7 +203,7 @@ pub fn not_published(error: BusError) -> Nack {
     let reason = format!("cannot publish the reply: {error}");
     let is_topic_deleted = matches!(&error, BusError::Client(error) if error.is_not_found());
     let nack = if is_topic_deleted {
-        // The next attempt creates the topic again.
+        // Retry the handler, because its next attempt creates the topic again.
         Nack::from(reason)
     } else if error.retry() != Retry::Never || matches!(error, BusError::Client(Error::Closed)) {
         // An outage of the cluster is no reason to dead-letter the event.
@@ -241,7 +241,7 @@ mod tests {
             (Error::invalid("a compacted topic needs a key"), "DeadLetter"),
         ] {
             let nack = format!("{:?}", not_published(error.into()));
-            assert!(nack.contains(&format!("verdict: {verdict}")), "{nack}");
+            assert!(nack.contains(&format!("action: {verdict}")), "{nack}");
         }
     }
 

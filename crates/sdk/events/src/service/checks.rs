@@ -11,7 +11,8 @@ use super::Service;
 use super::error::StartProblem;
 use crate::handler::Route;
 
-/// Each unit of concurrency allows 16 events in memory, so the concurrency needs a bound.
+/// Maximum number of concurrent handlers. A service keeps up to 16 events in memory for each, so
+/// this bounds its memory.
 const CONCURRENCY_MAX: usize = 65_536;
 /// The bounds of a consumer's processing timeout. The upper one also limits the grace period.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);

@@ -163,7 +163,8 @@ impl Dispatcher {
     fn handle_unknown(&self, attempt: &Attempt, meta: &Meta) -> Result<(), Nack> {
         let Meta { topic, partition, offset, .. } = meta;
         let event_type = shorten(&meta.event_type, QUOTED_CHARS_MAX);
-        // The envelope does not state the kind, so the other types of the topic decide.
+        // An unknown command must not be skipped, but the envelope does not state whether an event
+        // is a command. Assume that it is one if the service handles any command from this topic.
         let has_commands = self.types_of(topic).iter().any(|it| it.kind == Kind::Command);
         let is_expected = has_commands
             || self.listed_types.contains(&meta.event_type)
@@ -214,8 +215,9 @@ impl Dispatcher {
     }
 }
 
-/// Fails if a record may be of the topic's only type, although its field `type` names another. That
-/// field may be ordinary data, so neither handling nor skipping the record is safe.
+/// Fails for an ambiguous record: it has no envelope and parses as `only_type`, the topic's only
+/// type, but its field `type` names another type. That field may be ordinary data, so neither
+/// handling nor skipping the record is safe.
 fn check_unambiguous(attempt: &Attempt, meta: &Meta, only_type: &EventType) -> Result<(), Nack> {
     let value = attempt.value.as_deref().unwrap_or_default();
     if has_envelope(attempt) || !(only_type.parses)(meta.version, value) {

@@ -163,7 +163,8 @@ async fn run(
         result = &mut working => return result,
         () = stop.wait() => {}
     }
-    // Before the join there is nothing to finish, and the cluster may be unreachable.
+    // Wait for an orderly shutdown only after the join. Before it, no handler is running, and the
+    // wait could be long, because the cluster may be unreachable.
     let has_joined = matches!(*phase.borrow(), Phase::Joined(_));
     if has_joined { working.await } else { Ok(()) }
 }
@@ -202,7 +203,7 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
 }
 
 /// The types that the service's queues list in their setting `types`. Warns of each handler whose
-/// type is missing in such a list.
+/// type its queue does not deliver.
 async fn fetch_listed_types(service: &Service) -> Result<BTreeSet<String>, ServiceError> {
     let mut listed_types = BTreeSet::new();
     let Some(queue) = &service.queue else { return Ok(listed_types) };
@@ -248,7 +249,8 @@ fn worker_of(service: &Service) -> Worker {
         None => subscription.group(service.reader_name()),
     });
 
-    // A queue is compared only with the settings that the application gave.
+    // Pass on only the settings that the application gave. The worker warns if an existing queue
+    // differs from a setting that it was given, and must not do so for defaults.
     if let Some(retries) = service.retries {
         worker = worker.retries(retries);
     }

@@ -30,9 +30,9 @@ pub(super) struct OpenWindows<T> {
     length_ms: i64,
     grace_ms: i64,
     open_max: usize,
-    /// The windows by their number, which is any of their times divided by the length.
+    /// The open windows by number. A time belongs to the window `time.div_euclid(length_ms)`.
     open: BTreeMap<i64, Window<T>>,
-    /// The windows with a lower number are closed.
+    /// The lowest window number that is not closed.
     first_open: i64,
     /// The latest time of an aggregated event, per partition.
     partition_latest_ms: BTreeMap<u32, i64>,
@@ -65,8 +65,9 @@ impl<T: Default> OpenWindows<T> {
         let number = time.div_euclid(self.length_ms);
         let partition_ms = self.partition_latest_ms.get(&partition).copied().unwrap_or(i64::MIN);
         if number < self.first_open.max(self.first_open_at(partition_ms)) {
-            // The partition's own time selects the window, so that a replay counts the same. The
-            // window of the latest event is always open, so the range is not empty.
+            // Count the late event in the window of its own partition's latest time. That does not
+            // depend on how the partitions interleave, so a replay gives equal counts. The window
+            // of the latest event is always open, so the range is not empty.
             let current = partition_ms.div_euclid(self.length_ms).max(self.first_open);
             let (_, window) = self.open.range_mut(current..).next()?;
             window.late += 1;

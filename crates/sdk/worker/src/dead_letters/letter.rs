@@ -258,7 +258,7 @@ pub(super) fn write(event: &Record, details: &FailureDetails<'_>, to: &str) -> N
         key: event.key.clone(),
         value: event.value.clone(),
         headers,
-        // Retention counts from now.
+        // Use the time of the failure, so that retention does not count from the event's own time.
         timestamp: Some(details.failed_at),
     }
 }

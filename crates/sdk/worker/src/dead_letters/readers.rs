@@ -34,7 +34,7 @@ pub struct Readers<'a> {
     audience: Audience<'a>,
     /// The groups that were looked up, by name. `None` means that the group does not exist.
     groups: BTreeMap<String, Option<GroupDescription>>,
-    /// The settings of the queues with a name, by name and topic.
+    /// The type filters of the queues that were looked up, by queue name and then by topic.
     queues: BTreeMap<String, BTreeMap<String, QueueSettings>>,
     /// Whether the cluster enforces access rules, once that is known.
     is_enforced: Option<bool>,
@@ -95,7 +95,8 @@ impl<'a> Readers<'a> {
     /// Fails if the group's coordinator does not respond, or the source cannot be read.
     pub async fn why_unread(&mut self, letter: &DeadLetter) -> Result<Option<Unread>> {
         let Some(topic) = &letter.topic else { return Ok(None) };
-        // An event that was too large for its dead letter is read from the source.
+        // The source topic must be trusted if the redrive writes to it or reads from it. It reads
+        // from it if the event was too large for its dead letter.
         let uses_source = !matches!(self.audience, Audience::Topic(_)) || !letter.has_event();
         if uses_source && !self.dead_letters.trusts_source(letter) {
             let stored_in = Arc::clone(&letter.record.topic);
@@ -157,12 +158,15 @@ impl<'a> Readers<'a> {
         }
 
         let event_type = letter.record.header(TYPE_HEADER).flatten().map(|it| &it[..]);
-        // The type is unknown if the event was too large for its dead letter.
+        // If the dead letter does not contain its event, the type is unknown. Assume that the queue
+        // delivers it.
         let settings = self.queues[name].get(topic);
         Ok(settings.is_some_and(|it| !letter.has_event() || it.delivers(event_type)))
     }
 
-    /// Whether a redrive could publish an event for a user that may only read.
+    /// Whether the dead letter may be forged: the cluster enforces access rules, and the source
+    /// topic has no identical event. Every consumer of a topic can write its dead letters, so
+    /// redriving a forged one would publish an event for a user that may only read.
     async fn may_be_forged(&mut self, letter: &DeadLetter) -> Result<bool> {
         if self.is_enforced.is_none() {
             self.is_enforced = Some(match self.dead_letters.client.admin().who_am_i().await {

@@ -16,11 +16,12 @@ use super::failure::Failure;
 use super::{fetch_positions, letter, producer};
 use crate::metrics;
 
-/// How often a lock is renewed within its time, so that it survives one late renewal.
+/// How many times a lock is renewed per lock time, so that it survives one late renewal.
 pub(crate) const RENEWALS_PER_LOCK: u32 = 3;
 /// How long a queue hides a record whose dead letter could not be stored.
 const UNSTORED_PAUSE: Duration = Duration::from_secs(10);
-/// Maximum number of failures that are kept for such records, each up to 9 KiB.
+/// Maximum number of failures that are remembered for records whose dead letter could not be
+/// stored. Each takes up to 9 KiB.
 const UNSTORED_MAX: usize = 1_000;
 
 /// The details of the failure that are stored in a dead letter.
@@ -91,7 +92,8 @@ impl DeadLetterWriter {
         let renewing = async {
             loop {
                 sleep(locked.lock_time / RENEWALS_PER_LOCK).await;
-                // Only the ack's result matters. A lost lock can cause a second dead letter.
+                // Ignore a failed renewal. At worst the lock is lost, and the next receiver stores
+                // a second dead letter.
                 let _ = settle(receipt.renew()).await;
             }
         };
@@ -108,7 +110,7 @@ impl DeadLetterWriter {
 
         tracing::error!(%topic, queue, partition, offset, %error, failure = failure.text, "cannot store the dead letter; the event stays in its queue");
         self.remember_unstored(key, failure);
-        // If this fails too, the lock expires.
+        // Ignore a failure to defer: the record is then delivered again when its lock expires.
         let _ = settle(receipt.defer(UNSTORED_PAUSE)).await;
         Err(error)
     }
@@ -170,7 +172,8 @@ impl DeadLetterWriter {
         let has_too_many_headers = complete_letter.headers.len() > RECORD_HEADERS_MAX;
         let mut result = self.producer.publish(complete_letter).await;
         if has_too_many_headers || matches!(result, Err(Error::TooLarge(_))) {
-            // An event may already be at a limit, and a dead letter adds headers.
+            // The headers of the dead letter have put the event over a limit, so store only the
+            // event's location.
             result =
                 self.producer.publish(letter::write_location_only(event, details, topic)).await;
         }

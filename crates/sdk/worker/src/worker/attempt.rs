@@ -34,7 +34,7 @@ use crate::dead_letters::{DeadLetterWriter, Failure};
 pub struct Attempt {
     record: Record,
     number: u32,
-    /// `None` if no worker made the attempt.
+    /// The state shared with the worker. `None` for an attempt that [`Attempt::new`] created.
     call: Option<Arc<Call>>,
 }
 
@@ -44,11 +44,11 @@ pub(super) struct Call {
     /// Notified by [`Attempt::report_progress`].
     pub(super) progress: Notify,
     pub(super) writer: Arc<DeadLetterWriter>,
-    /// The group or queue.
+    /// The name of the group or queue.
     pub(super) reader: Arc<str>,
     /// The template for the dead-letter topic.
     pub(super) letter_template: Arc<str>,
-    /// The lock, in a queue.
+    /// The receipt of the record's lock. `None` in a group.
     pub(super) receipt: Option<Receipt>,
     pub(super) explicit_letter: Mutex<Option<ExplicitLetter>>,
 }

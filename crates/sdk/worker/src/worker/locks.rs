@@ -21,7 +21,7 @@ use crate::dead_letters::RENEWALS_PER_LOCK;
 /// Pause before a verdict is sent again, after the client's own retries have failed.
 const RESEND_PAUSE: Duration = Duration::from_secs(1);
 
-/// A queue's id and a partition.
+/// Identifies one partition of a queue.
 type PartitionKey = (u64, u32);
 type Response = oneshot::Sender<Result<SettleOutcome>>;
 
@@ -40,9 +40,10 @@ struct State {
 
 #[derive(Default)]
 struct Partition {
-    /// The locks without a verdict and their lock times, by offset and lock.
+    /// The locks that have no verdict yet, and are therefore renewed.
     held: HashMap<(u64, u64), (Receipt, Duration)>,
-    /// At most one for each record in progress.
+    /// The verdicts for the next call, each with the channel for its outcome. The list is bounded,
+    /// because each record in progress has at most one.
     verdicts: Vec<(Settlement, Response)>,
     is_renewal_due: bool,
     has_call: bool,
@@ -52,7 +53,8 @@ struct Partition {
 struct Call {
     /// The verdicts, followed by the renewals.
     settlements: Vec<Settlement>,
-    /// One for each verdict, in the same order.
+    /// The channel for the outcome of each verdict, in the order of `settlements`. Renewals have
+    /// none.
     responses: Vec<Response>,
 }
 
@@ -61,7 +63,7 @@ impl Locks {
         Self { queues, state: Mutex::default(), changed: Notify::new() }
     }
 
-    /// Renews the lock until its next verdict.
+    /// Starts to renew a record's lock periodically, until a verdict for it is sent.
     pub(super) fn hold(&self, Locked { receipt, lock_time, .. }: &Locked) {
         let mut state = self.state.lock();
         let held = &mut state.partition_of(receipt).held;
@@ -131,7 +133,8 @@ impl Locks {
         }
     }
 
-    /// Returns `key` when the call has ended.
+    /// Sends a call, and passes each verdict's outcome to its waiting caller. Returns `key`, so
+    /// that [`Self::run`] knows which partition may start its next call.
     async fn send(&self, key: PartitionKey, call: Call) -> PartitionKey {
         let Call { settlements, responses } = call;
         let outcomes = Box::pin(self.queues.settle(&settlements)).await;

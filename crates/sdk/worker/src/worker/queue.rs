@@ -34,7 +34,8 @@ const RECEIVE_LINGER: Duration = Duration::from_millis(1);
 
 type InProgress<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
 
-/// Creates the queue of a topic if it is missing, and warns of each setting that it does not have.
+/// Creates the queue of a topic if it is missing. An existing queue is not changed, so this warns
+/// of each value in `settings` that differs from the queue's.
 pub(super) async fn declare(
     client: &Client,
     topic: &str,
@@ -97,7 +98,7 @@ where
         on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
         let Work { writer, named_topics, reader, stopping, .. } = &self.work;
-        // Dashboards show 0 before the first record.
+        // Register the series now, so that dashboards show 0 before the first record.
         for topic in named_topics {
             drop(self.metrics_of(&topic.as_str().into()));
         }
@@ -262,7 +263,8 @@ where
     }
 
     async fn dead_letter(&self, locked: &Locked, failure: Failure) {
-        // The writer logs a failure, and the queue delivers the record again.
+        // A failure needs no handling here: the writer logs it, and the queue delivers the record
+        // again.
         let result = Box::pin(self.work.writer.settle(locked, failure)).await;
         if result.is_ok() {
             self.work.count_redriven(&locked.record, RedriveOutcome::DeadLettered);

@@ -29,7 +29,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 pub(super) struct Work<H> {
     pub(super) handler: Arc<H>,
     pub(super) writer: Arc<DeadLetterWriter>,
-    /// The group or queue.
+    /// The name of the group or queue.
     pub(super) reader: Arc<str>,
     /// Topics and aliases that are subscribed by name.
     pub(super) named_topics: Vec<String>,

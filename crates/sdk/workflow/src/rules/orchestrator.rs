@@ -15,7 +15,8 @@ use crate::Flow;
 const FIRED: &str = "rules_fired_total";
 const ERRORS: &str = "rule_errors_total";
 const FILE_INVALID: &str = "rules_file_invalid";
-/// A store that a rule creates recognizes a repeated trigger for this long.
+/// The `retention-time` of the stores that rules create. A store drops a duplicate only while it
+/// has the original, so this is how long a repeated trigger emits no second event.
 const RETENTION: &str = "7d";
 
 /// Runs [`Rules`] in a consumer group. Cheap to clone; clones share the rules.
@@ -92,7 +93,8 @@ impl Orchestrator {
         Ok(())
     }
 
-    /// Returns the topic's full name.
+    /// Creates the target topic of a rule as a store, unless it exists. Returns its name with the
+    /// prefix of the bus.
     async fn ensure_target(&self, topic: &str) -> Result<String, BusError> {
         let topic = self.bus.prefixed(topic).into_owned();
         self.bus
@@ -101,7 +103,8 @@ impl Orchestrator {
         Ok(topic)
     }
 
-    /// A rule or an action that fails permanently does not prevent the others.
+    /// Runs the actions of all rules that fire for an event. A rule or an action that fails
+    /// permanently does not prevent the others.
     async fn handle(self, event: AnyEvent, attempt: Attempt) -> Result<(), Nack> {
         let rules = Arc::clone(&self.rules.read());
         let trigger = Trigger::new(&event, &attempt);
@@ -177,7 +180,7 @@ fn is_temporary(error: &BusError) -> bool {
         return true;
     }
     let BusError::Client(error) = error else { return false };
-    // The next attempt creates a deleted topic again.
+    // `UNKNOWN_TOPIC` is temporary, because the next attempt creates a deleted topic again.
     matches!(error, Error::Closed) || error.code() == Some(ErrorCode::UnknownTopic)
 }
 

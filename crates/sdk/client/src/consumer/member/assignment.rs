@@ -100,7 +100,8 @@ impl Member {
         for (partition, result) in results {
             match result {
                 Some(Ok(start)) => {
-                    // After a crash, a start that is not stored yet would resolve to a later offset.
+                    // Commit the start offset immediately. A start such as `Latest` depends on the
+                    // time, so after a crash it would resolve to a later offset, and skip events.
                     if start.committed.is_none() && self.config.start != Start::Earliest.into() {
                         self.committing.end_interval();
                     }

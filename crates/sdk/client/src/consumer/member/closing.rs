@@ -47,7 +47,8 @@ impl Member {
     ) {
         self.table.stop();
         if self.config.is_transactional {
-            // No further transaction will store a position, so there is nothing to wait for.
+            // Only transactions store the positions of a pipe, and none follows. Drop the
+            // partitions now, instead of waiting for a final commit.
             self.table.lose_all(&AckError::AssignmentLost);
         }
         self.lookups.clear();

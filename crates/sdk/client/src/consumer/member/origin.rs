@@ -35,8 +35,8 @@ pub(in crate::consumer) struct Origin {
 struct KnownTopic {
     /// Its number of partitions, excluding those that are new to the group.
     partitions: u32,
-    /// The end offsets of those partitions, if the start is `Latest`. Partitions whose leader did
-    /// not respond are omitted.
+    /// The end offset of each partition that `partitions` counts, if the start is `Latest`.
+    /// Partitions whose leader did not respond are omitted.
     ends: Option<BTreeMap<u32, u64>>,
 }
 
@@ -79,8 +79,9 @@ impl Origin {
             for topic in named_topics.into_iter().flatten() {
                 origin.note_ends(client, &topic).await?;
             }
-            // Any topic may be added to an alias later, and be written before it is assigned. With
-            // an empty map of ends, `start_of` starts it at the time of the subscription.
+            // Any existing topic may be added to an alias later, and get events before it is
+            // assigned. Starting at its end would skip those events. Give every topic an empty
+            // `ends`, with which `start_of` starts it at the time of the subscription.
             if config.topics.iter().any(|name| client.view.alias(name).is_some()) {
                 for known_topic in origin.topics.values_mut() {
                     known_topic.ends.get_or_insert_default();
@@ -118,9 +119,10 @@ impl Origin {
             }
         }
 
-        // While the group had no members, an alias may have been switched, or a matching topic
-        // created. Unless the group is new, a topic without a position is therefore new to it if
-        // the subscription does not name that topic itself.
+        // While the group had no members, a topic may have been added to an alias, or created with
+        // a name that matches a pattern. The group must read that topic from its beginning. So if
+        // the group has any position, each topic in which it has none counts as new, unless the
+        // subscription names that topic directly.
         let direct_ids: BTreeSet<TopicId> = named_topics
             .iter()
             .flatten()

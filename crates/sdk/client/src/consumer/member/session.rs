@@ -23,12 +23,13 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a stream that is being closed may take to send its last request.
 const LEAVE_GRACE: Duration = Duration::from_secs(2);
 
-/// How long a stream that has worked may leave a heartbeat without a response. If the coordinator's
-/// machine has failed, the next coordinator waits only 5 s for the member.
+/// Maximum time to wait for the response to a heartbeat, on a stream that has worked before. It is
+/// short because, if the coordinator's machine has failed, the next coordinator waits only 5 s for
+/// the member to reconnect.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The membership task normally runs several times per second. A gap of this length means that the
-/// task was paused.
+/// The shortest gap between two runs of the membership task that counts as a pause of the task. The
+/// task normally runs several times per second.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// How long the coordinator may take to respond to a heartbeat.
@@ -40,7 +41,7 @@ pub(super) struct Session {
     pub(super) events: mpsc::Receiver<LinkEvent<v1::JoinResponse>>,
     event_sender: mpsc::Sender<LinkEvent<v1::JoinResponse>>,
     link: Option<Link<Join>>,
-    /// It belongs to the latest link, and ends with it.
+    /// Sends heartbeats on the latest link while this task cannot run. It ends with that link.
     stand_in: Option<StandIn>,
     generation: u64,
     /// The member epoch. 0 means that the consumer is not a member.
@@ -57,7 +58,8 @@ pub(super) struct Session {
     last_run_at: Instant,
     /// When this task resumed after its last long pause.
     resumed_at: Instant,
-    /// The longest pause that no acknowledged heartbeat has followed yet.
+    /// The longest time for which this task could not run, among the pauses that no acknowledged
+    /// heartbeat has followed yet.
     longest_pause: Duration,
     /// The held partitions that were last sent to the coordinator.
     reported_ids: Vec<PartitionId>,
@@ -72,7 +74,8 @@ pub(super) struct Outage {
     pub(super) since: Instant,
     /// Why the last stream ended.
     pub(super) cause: Arc<str>,
-    /// The error that ended it. `None` if the member itself closed the stream, or could open none.
+    /// The error that ended the last stream. `None` if the member itself closed the stream, or
+    /// could open none.
     error: Option<Error>,
 }
 
@@ -148,7 +151,8 @@ impl Session {
         self.last_run_at = now;
     }
 
-    /// The length of the pause that may have ended the session, or zero.
+    /// Returns and resets `longest_pause`, which may explain why the session has ended. It is zero
+    /// if this task was not paused.
     pub(super) fn take_pause(&mut self, now: Instant) -> Duration {
         self.note_running(now);
         std::mem::take(&mut self.longest_pause)
@@ -395,7 +399,8 @@ impl Member {
         }
     }
 
-    /// A member without an epoch cannot resume, and one that has left must not.
+    /// Whether the membership may be resumed on a new stream. That needs a member epoch, and must
+    /// not happen after the member has begun to leave.
     fn may_change_stream(&self) -> bool {
         self.session.is_member() && !self.has_left()
     }

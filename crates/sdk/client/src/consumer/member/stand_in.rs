@@ -14,9 +14,10 @@ use crate::tasks::{Task, spawn_on};
 
 /// The stand-in for the membership task on one stream. Dropping it stops it.
 pub(super) struct StandIn {
-    /// The epoch of the member's last request. Each request counts as a change.
+    /// The member epoch of the last request that the member sent itself. Each request notifies the
+    /// stand-in's task, even if the epoch is unchanged, which restarts that task's timer.
     epoch: watch::Sender<u64>,
-    /// The number of its heartbeats whose responses the member has not read yet.
+    /// The number of the stand-in's heartbeats whose responses the member has not read yet.
     unanswered: Arc<AtomicU32>,
     _task: Task,
 }
@@ -38,8 +39,9 @@ impl StandIn {
         self.epoch.send_replace(epoch);
     }
 
-    /// Attributes a response to the stand-in if it is waiting for one, and returns whether it was.
-    /// Such a response may be old, so it must not acknowledge a later heartbeat of the member.
+    /// Returns true, and decrements `unanswered`, if the response that just arrived is for a
+    /// heartbeat of the stand-in. That heartbeat may be old, so its response must not count as the
+    /// acknowledgement of a later heartbeat of the member.
     pub(super) fn claim_response(&self) -> bool {
         // Only this function decrements, so the count cannot reach zero in between.
         let is_waiting = self.unanswered.load(Ordering::Relaxed) > 0;
@@ -50,14 +52,16 @@ impl StandIn {
     }
 }
 
-/// Stands in for at most the processing timeout, so that a process that hangs loses its partitions.
+/// Sends a heartbeat whenever the member has sent nothing for half a session timeout. It does so
+/// only until the processing timeout, so that a process that hangs loses its partitions.
 async fn run(
     config: Arc<Config>,
     queue: mpsc::WeakSender<v1::JoinRequest>,
     mut epochs: watch::Receiver<u64>,
     unanswered: Arc<AtomicU32>,
 ) {
-    // The member itself sends a heartbeat at least three times per session timeout.
+    // A member that can run sends a heartbeat at least three times per session timeout, so this
+    // interval elapses only if the member is blocked.
     let interval = config.session_timeout / 2;
     let mut member_sent_at = Instant::now();
     loop {

@@ -22,13 +22,15 @@ pub(in crate::consumer) struct Commit {
 }
 
 impl Commit {
-    /// Whether the position is above a message, and the partition was not lost in between.
+    /// Whether this commit covers the message at `offset`. The position must be above the message,
+    /// and both must be from one ownership of the partition, which `loss_reason` identifies.
     pub(in crate::consumer) fn covers(&self, loss_reason: &LossReason, offset: u64) -> bool {
         Arc::ptr_eq(&self.loss_reason, loss_reason) && offset < self.position
     }
 }
 
-/// Whether there is something to commit.
+/// How urgently a position must be committed. The variants are in ascending order of urgency,
+/// because [`Table::dirty`] takes the maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::consumer) enum Dirty {
     Clean,
@@ -39,7 +41,7 @@ pub(in crate::consumer) enum Dirty {
 }
 
 impl Table {
-    /// How urgent a commit is.
+    /// The highest urgency of a commit among all partitions.
     pub(in crate::consumer) fn dirty(&self, now: Instant) -> Dirty {
         let state = self.lock();
         state.owned.values().map(|owned| owned.dirty(now)).max().unwrap_or(Dirty::Clean)
@@ -67,7 +69,8 @@ impl Table {
         self.lock().owned.get(&id).is_some_and(|owned| owned.dirty(now) != Dirty::Clean)
     }
 
-    /// The first delivered offset that the stored position does not cover, in any one partition.
+    /// Finds a partition with delivered messages that its stored position does not cover, and
+    /// returns it with its first uncommitted offset.
     pub(in crate::consumer) fn first_uncommitted(&self) -> Option<(TopicPartition, u64)> {
         let state = self.lock();
         for (id, owned) in &state.owned {

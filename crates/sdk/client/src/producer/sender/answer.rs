@@ -13,8 +13,8 @@ use super::{GRACE, Key, Sender, UNRESPONSIVE_AFTER, with_effect};
 use crate::Error;
 use crate::link::{LinkEvent, LinkId, Produce, abandon};
 
-/// Number of attempts for an unknown topic. A node may briefly not know a topic that was just
-/// created.
+/// How many attempts a batch gets while its node reports the topic as unknown. A node may briefly
+/// not know a topic that was just created.
 const UNKNOWN_TOPIC_ATTEMPTS: u32 = 7;
 
 impl Sender {
@@ -76,7 +76,7 @@ impl Sender {
         result: &v1::ProduceResult,
         address: &str,
     ) -> bool {
-        // The transaction is aborted in any case.
+        // One invalid record aborts the whole transaction, so resending the others is useless.
         if self.config.transactional.is_some() {
             return false;
         }

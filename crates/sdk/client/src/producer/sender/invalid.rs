@@ -66,7 +66,7 @@ pub(super) struct Removed {
 
 /// What is left of a batch without its invalid records.
 pub(super) struct Remainder {
-    /// `None` if no record is left.
+    /// The rebuilt batch, or `None` if no record is left.
     pub(super) batch: Option<ValidatedBatch>,
 }
 
@@ -106,7 +106,9 @@ impl Removed {
         Some(Remainder { batch: rest })
     }
 
-    /// The error of each removed record. `is_exact` means that no earlier attempt was stored.
+    /// The original index and the error of each removed record, or `None` if none was removed.
+    /// `is_exact` means that no attempt that included those records was stored, so their errors get
+    /// `Effect::None`.
     pub(super) fn finish(self, is_exact: bool) -> Option<Arc<[(u64, Error)]>> {
         if self.records.is_empty() {
             return None;

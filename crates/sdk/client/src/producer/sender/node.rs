@@ -42,9 +42,9 @@ pub(super) struct InFlightRequest {
 
 /// The partitions that the end of a stream affects.
 pub(super) struct AffectedPartitions {
-    /// They had batches in flight on the stream.
+    /// The partitions that had batches in flight on the stream.
     pub(super) in_flight: BTreeSet<Key>,
-    /// They were waiting to send on it.
+    /// The partitions that were waiting to send on the stream.
     pub(super) waiting: BTreeSet<Key>,
 }
 

@@ -2,7 +2,7 @@
 
 use quipu_types::record::Codec;
 
-/// The fastest codec.
+/// The codec that is used when none is configured. LZ4 is the fastest.
 const CODEC: Codec = Codec::Lz4;
 /// The smallest batch that is compressed. Smaller batches occupy one disk page whether or not they
 /// are compressed.

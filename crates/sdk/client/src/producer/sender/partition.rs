@@ -31,7 +31,7 @@ pub(super) struct Batch {
     pub(super) opened_at: Duration,
     /// Span of the first record with a sampled trace.
     span: Option<SpanContext>,
-    /// `None` for a batch that will never be sent.
+    /// The encoded batch, or `None` if it will never be sent.
     bytes: Option<ValidatedBatch>,
     removed: Removed,
 }

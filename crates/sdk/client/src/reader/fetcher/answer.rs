@@ -16,8 +16,8 @@ use crate::error::{Corrupt, OffsetOutOfRange};
 use crate::link::{Fetch, LinkEvent, LinkId, abandon};
 use crate::{Error, Result, metrics};
 
-/// Number of attempts for an unknown topic. A node may briefly not know a topic that was just
-/// created.
+/// How many attempts a fetch gets while its node reports the topic as unknown. A node may briefly
+/// not know a topic that was just created.
 const UNKNOWN_TOPIC_ATTEMPTS: u32 = 7;
 /// A partition that has received no records for this long switches to the leader named by the
 /// current metadata.

@@ -22,8 +22,8 @@ pub(super) struct Partition {
     pub(super) position: u64,
     /// The checksum of the batch that contains the offset before `position`, if it is known.
     pub(super) previous_checksum: Option<u32>,
-    /// The stream on which that checksum was last compared. A stream ends with its node's process,
-    /// so the log cannot be replaced while it is open.
+    /// The stream on which `previous_checksum` was last compared with the node's log. Once per
+    /// stream is enough: the log is replaced only while the node is stopped, which ends the stream.
     pub(super) checked_on: Option<LinkId>,
     pub(super) end: Option<u64>,
     /// Whether `position` and `end` have been resolved.
@@ -141,9 +141,9 @@ impl Partition {
         self.last_error = Some(error);
     }
 
-    /// `None` if the last attempt succeeded or the partition is no longer read. The time after the
-    /// last failure does not count, because the next attempt may be a long poll, or may wait for the
-    /// application.
+    /// How long fetching has been failing, and why. `None` if the last attempt succeeded or the
+    /// partition is no longer read. The time after the last failure does not count, because the
+    /// next attempt may be a long poll, or may wait for the application.
     pub(super) fn stall(&self) -> Option<Stall<'_>> {
         if self.is_done() {
             return None;
