@@ -196,7 +196,7 @@ impl Channels {
 
     /// Records that a metadata request has failed at every address. If any of those addresses now
     /// belongs to another cluster, this client's cluster counts as replaced.
-    pub(crate) fn note_failures(&self, failures: &[(String, Error)]) {
+    pub(crate) fn detect_replacement(&self, failures: &[(String, Error)]) {
         *self.replacement_error.lock() = failures.iter().find_map(|(address, error)| {
             let Error::Transport(error) = error else { return None };
             if error.kind != TransportErrorKind::OtherCluster {

@@ -28,7 +28,7 @@ const UNKNOWN_REPORTS_MAX: u8 = 3;
 const UNRESPONSIVE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long after a new metadata version has arrived a response with an older version may still be
 /// in flight. Within this time, an older response is not taken as evidence of a restore.
-const OVERTAKEN_FOR: Duration = Duration::from_secs(2);
+const REORDERING_WINDOW: Duration = Duration::from_secs(2);
 
 /// Whether a client reaches its cluster. See [`crate::Client::connection_state`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +72,7 @@ impl View {
             .nodes
             .iter()
             .any(|node| Some(node.node_id) == response.controller_node && node.address == from);
-        let may_be_overtaken = self.version_at.is_none_or(|at| at.elapsed() < OVERTAKEN_FOR);
+        let may_be_overtaken = self.version_at.is_none_or(|at| at.elapsed() < REORDERING_WINDOW);
         let is_restored = is_from_controller && !may_be_overtaken;
         response.version < self.version && !is_restored
     }
@@ -244,7 +244,7 @@ impl ClusterView {
 
     /// Records whether the metadata in use came from an isolated node, and may therefore be stale.
     /// Warns when that starts to be the case.
-    pub(crate) fn note_source(&self, address: &str, is_isolated: bool) {
+    pub(crate) fn record_isolation(&self, address: &str, is_isolated: bool) {
         let was_isolated = std::mem::replace(&mut self.contacts().is_isolated, is_isolated);
         if is_isolated && !was_isolated {
             tracing::warn!(
@@ -669,7 +669,7 @@ mod tests {
         };
         assert_eq!(partitions_after(of(8, &[Some(2), Some(2)]), "n2:1"), 2);
         assert_eq!(partitions_after(of(7, &[Some(1)]), "n1:1"), 2, "it was overtaken");
-        tokio::time::advance(OVERTAKEN_FOR).await;
+        tokio::time::advance(REORDERING_WINDOW).await;
         assert_eq!(partitions_after(of(7, &[Some(1)]), "n2:1"), 2, "node 2 lags");
         assert_eq!(partitions_after(of(7, &[Some(1)]), "n1:1"), 1);
     }

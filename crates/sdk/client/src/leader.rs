@@ -11,7 +11,7 @@ use crate::call::{Call, Target};
 use crate::shared::Shared;
 
 /// After this time without a response, the client checks whether the leader has changed.
-pub(crate) const OVERDUE: Duration = Duration::from_millis(500);
+pub(crate) const OVERDUE_AFTER: Duration = Duration::from_millis(500);
 
 impl Shared {
     /// Makes a repeatable call to the leader of a partition. It moves to a new leader without
@@ -62,7 +62,7 @@ impl Shared {
         // If no leader was known, the call went to an arbitrary node, which redirects it. Refresh
         // the metadata only once the call is overdue, because that node may hang.
         if first_leader.is_none() {
-            sleep(OVERDUE).await;
+            sleep(OVERDUE_AFTER).await;
             self.want_refresh();
         }
         self.leader_changed(topic, partition, first_leader).await;
@@ -83,7 +83,7 @@ impl Shared {
     /// metadata at growing intervals.
     pub(crate) async fn leader_changed(&self, topic: &str, partition: u32, leader: Option<NodeId>) {
         let view = &self.view;
-        let mut pause = OVERDUE;
+        let mut pause = OVERDUE_AFTER;
         let mut changes = view.changes();
         let is_changed =
             |_: &u64| view.leader(topic, partition).is_some_and(|it| Some(it) != leader);

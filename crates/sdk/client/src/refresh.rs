@@ -19,7 +19,7 @@ pub(crate) use answers::HedgedMetadataRequest;
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// After one server reports a topic as unknown or itself as isolated, how long to wait for a better
 /// response from another server.
-const OTHERS_WAIT: Duration = Duration::from_secs(1);
+const BETTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum interval between refreshes of a client that uses an alias. A change of the alias is then
 /// followed within 30 s, even if one refresh gets stale metadata.
 const ALIAS_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,12 +93,12 @@ pub(crate) async fn from_any_node(
     match result {
         Ok((address, response)) => {
             client.view.set_connection(ConnectionState::Connected);
-            client.channels.note_failures(&[]);
+            client.channels.detect_replacement(&[]);
             Ok((address, response))
         }
         Err(mut failures) => {
             client.view.set_connection(ConnectionState::Reconnecting);
-            client.channels.note_failures(&failures);
+            client.channels.detect_replacement(&failures);
             match failures.pop() {
                 Some((_, error)) => Err(error),
                 None => Err(Error::invalid("no address is known")),
@@ -139,7 +139,7 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
                 if let Some(error) = response.topics.into_iter().find_map(|topic| topic.error) {
                     best_error = Some(Error::from_proto(error, &from));
                 }
-                wait = OTHERS_WAIT;
+                wait = BETTER_RESPONSE_TIMEOUT;
             }
             // A failed call does not replace what a node has reported about the topic.
             Err(error) => best_error = best_error.or(Some(error)),
@@ -152,7 +152,10 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
     if is_listed {
         let text = format!("only outdated metadata of topic {name:?} is available: retry");
         let error = ServerError::local(ErrorCode::ControllerUnavailable, text);
-        return Err(Error::Server(Arc::new(ServerError { retry: OTHERS_WAIT.into(), ..error })));
+        return Err(Error::Server(Arc::new(ServerError {
+            retry: BETTER_RESPONSE_TIMEOUT.into(),
+            ..error
+        })));
     }
     Err(Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found")))
 }
@@ -168,7 +171,7 @@ pub(crate) fn alias_error(name: &str, topics: &[Arc<str>]) -> Error {
 /// Refreshes the aliases among `names` until one of them lists `topic`, or all responsive servers
 /// have been queried. A consumer needs this because its coordinator may assign a topic that was
 /// just added to an alias, before the periodic refresh has seen that change.
-pub(crate) async fn aliases_until_listed(client: &Shared, names: &[String], topic: &str) {
+pub(crate) async fn refresh_aliases_until_listed(client: &Shared, names: &[String], topic: &str) {
     let lists_topic = |name: &String| {
         client.view.alias(name).is_some_and(|topics| topics.iter().any(|it| **it == *topic))
     };
@@ -187,6 +190,6 @@ pub(crate) async fn aliases_until_listed(client: &Shared, names: &[String], topi
         if names.iter().any(lists_topic) {
             return;
         }
-        wait = OTHERS_WAIT;
+        wait = BETTER_RESPONSE_TIMEOUT;
     }
 }

@@ -47,7 +47,7 @@ const WAIT_WITH_TOKEN: Duration = Duration::from_millis(250);
 const WAIT_WITHOUT_TOKEN: Duration = Duration::from_secs(2);
 /// How long `UNAUTHENTICATED` is retried by a client that has logged in before. An issuer may have
 /// signed the token with a new key, and a node may need 30 s to learn that key.
-const NEW_KEY_WAIT: Duration = Duration::from_secs(40);
+const NEW_KEY_TIMEOUT: Duration = Duration::from_secs(40);
 /// A source that keeps failing is logged once per this number of failures.
 const FAILURES_PER_WARNING: u32 = 8;
 const RETRY_AFTER_MS: u32 = 50;
@@ -288,7 +288,7 @@ impl CurrentToken {
                 may_retry = state.has_logged_in
                     && (has_expired
                         || state.read_at < rejected_at
-                        || (is_invalid && now < rejected_at + NEW_KEY_WAIT));
+                        || (is_invalid && now < rejected_at + NEW_KEY_TIMEOUT));
 
                 let reading_for = state
                     .reading_since

@@ -27,7 +27,7 @@ const SERVERS_VARIABLE: &str = "QUIPU_SERVERS";
 /// The address of `quipu dev`.
 const DEFAULT_SERVERS: &str = "127.0.0.1:9192";
 /// How long [`Bus::from_env`] waits for a cluster, which may be starting at the same time.
-const CONNECT_WAIT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause between attempts to connect.
 const CONNECT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -112,7 +112,7 @@ impl Bus {
     }
 
     async fn connect(builder: ClientBuilder) -> Result<Self, BusError> {
-        let deadline = Instant::now() + CONNECT_WAIT;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             match Box::pin(builder.clone().connect()).await {
                 Err(error) if error.is_unavailable() && Instant::now() < deadline => {
@@ -375,7 +375,7 @@ mod tests {
         let start = Instant::now();
         // Port 1 is privileged, so no test listens on it.
         let error = Bus::connect(Client::builder("127.0.0.1:1")).await.unwrap_err();
-        assert!(start.elapsed() >= CONNECT_WAIT, "{:?}", start.elapsed());
+        assert!(start.elapsed() >= CONNECT_TIMEOUT, "{:?}", start.elapsed());
         assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
     }
 

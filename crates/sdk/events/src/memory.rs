@@ -16,7 +16,7 @@ use crate::event::Event;
 use crate::stream::EventStream;
 
 /// How long [`Bus::next`] waits for an event.
-const NEXT_WAIT: Duration = Duration::from_secs(60);
+const NEXT_EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many records per partition, and how many dead letters per topic, a report lists.
 const LISTED_MAX: usize = 5;
 
@@ -64,7 +64,7 @@ impl Bus {
         let next = async { stream.lock().await.next().await };
         let name = E::NAME;
         let topic = self.prefixed(E::TOPIC);
-        if let Ok(Some(result)) = tokio::time::timeout(NEXT_WAIT, next).await {
+        if let Ok(Some(result)) = tokio::time::timeout(NEXT_EVENT_TIMEOUT, next).await {
             return result.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
         }
 
@@ -72,7 +72,9 @@ impl Bus {
             .await
             .unwrap_or_else(|error| format!("the broker cannot be read: {error}"));
         let failures = self.members.failures();
-        panic!("no further {name} arrived in {topic} within {NEXT_WAIT:?}\n{failures}{report}")
+        panic!(
+            "no further {name} arrived in {topic} within {NEXT_EVENT_TIMEOUT:?}\n{failures}{report}"
+        )
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::metrics::{BreakerMetrics, BreakerState};
 
 /// The retry delay when a half-open breaker already has its maximum number of trial calls.
-const TRIAL_WAIT: Duration = Duration::from_millis(500);
+const HALF_OPEN_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A circuit breaker, which protects a dependency that may be down, and its callers, from calls
 /// that would fail. Cheap to clone; all clones share one breaker.
@@ -251,7 +251,7 @@ impl Inner {
                 self.transition(&mut circuit, State::HalfOpen { trials: 1, successes: 0 });
             }
             State::HalfOpen { trials, .. } if trials >= self.thresholds.trials => {
-                return reject(TRIAL_WAIT);
+                return reject(HALF_OPEN_RETRY_DELAY);
             }
             State::HalfOpen { trials, successes } => {
                 circuit.state = State::HalfOpen { trials: trials + 1, successes };

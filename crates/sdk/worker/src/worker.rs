@@ -28,7 +28,7 @@ use work::Work;
 
 /// Default time for which running handlers may continue after a stop. This time plus the shutdown
 /// steps that follow is less than Kubernetes' grace period of 30 s.
-const HANDLERS_WAIT: Duration = Duration::from_secs(20);
+const HANDLERS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Calls a handler for every event of a subscription. It retries when the handler fails, and stores
 /// a dead letter when no attempt succeeds. Create one with [`Worker::new`].
@@ -99,7 +99,7 @@ pub struct Worker {
     builder: ConsumerBuilder,
     retries: Retries,
     letter_template: Arc<str>,
-    handlers_wait: Duration,
+    handlers_timeout: Duration,
     /// The settings that the application gave, as the keys and values of a queue's settings.
     settings: BTreeMap<String, String>,
 }
@@ -109,8 +109,8 @@ impl Worker {
     pub fn new(builder: ConsumerBuilder) -> Self {
         let letter_template = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
         let retries = Retries::default();
-        let handlers_wait = HANDLERS_WAIT;
-        Self { builder, retries, letter_template, handlers_wait, settings: BTreeMap::new() }
+        let handlers_timeout = HANDLERS_TIMEOUT;
+        Self { builder, retries, letter_template, handlers_timeout, settings: BTreeMap::new() }
     }
 
     fn with_settings<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
@@ -155,7 +155,7 @@ impl Worker {
 
     /// How long running handlers may continue after [`Self::run_until`] is stopped. Default: 20 s.
     pub fn shutdown_timeout(self, timeout: Duration) -> Self {
-        Self { handlers_wait: timeout, ..self }
+        Self { handlers_timeout: timeout, ..self }
     }
 
     /// Runs the worker until the process receives Ctrl-C or SIGTERM: [`Self::run_until`] with
@@ -208,7 +208,7 @@ impl Worker {
         stopping: watch::Sender<bool>,
         on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Self { builder, retries, letter_template, handlers_wait, settings } = self;
+        let Self { builder, retries, letter_template, handlers_timeout, settings } = self;
         let subscription = builder.queue_subscription()?;
         // The setting `order` is accepted, because a group always keeps the order by key.
         let queue_option = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
@@ -248,13 +248,13 @@ impl Worker {
             }
             let work =
                 QueueWork::new(new_work(queue.name, queue.processing_timeout), queue.concurrency);
-            return Box::pin(work.run(stop, handlers_wait, on_joined)).await;
+            return Box::pin(work.run(stop, handlers_timeout, on_joined)).await;
         }
 
         let consumer = Box::pin(builder.for_worker().join()).await?;
         on_joined(consumer.state());
         let work = new_work(consumer.group().into(), consumer.processing_timeout());
-        Box::pin(GroupWork { work, retries, letter_template }.run(consumer, stop, handlers_wait))
+        Box::pin(GroupWork { work, retries, letter_template }.run(consumer, stop, handlers_timeout))
             .await
     }
 }

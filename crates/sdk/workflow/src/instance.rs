@@ -17,7 +17,7 @@ use crate::wait::{Wait, WaitReason};
 
 /// How long an instance may go without an event before [`Flow::finished`] reports it as stalled. It
 /// exceeds the longest timer, so no sleep or timeout can explain the wait.
-const STALLED: Duration = Duration::from_millis(TIMER_MS_MAX + DAY_MS);
+const STALLED_AFTER: Duration = Duration::from_millis(TIMER_MS_MAX + DAY_MS);
 
 /// The state and the history of an instance.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -148,7 +148,7 @@ impl Flow {
                 let waits = self.waits(&history).await;
                 return self.instance(history, waits);
             };
-            if changed_at.elapsed() > STALLED {
+            if changed_at.elapsed() > STALLED_AFTER {
                 let reasons =
                     Vec::from_iter(self.waits(&history).await.into_iter().map(|it| it.message));
                 return Err(Error::invalid(format!("{id} is stalled: {}", reasons.join("; "))));

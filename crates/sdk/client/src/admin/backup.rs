@@ -27,7 +27,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const BUSY_MAX: Duration = Duration::from_secs(120);
 /// Timeout of [`BackupPoint::abandon`]. It can be short, because a view that is not dropped expires
 /// on its node.
-const ABANDON_WAIT: Duration = Duration::from_secs(3);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The state of a cluster at one instant. End it with [`Self::finish`] or [`Self::abandon`].
 ///
@@ -203,7 +203,7 @@ impl BackupPoint {
     /// Drops the views, if the cluster responds.
     pub async fn abandon(&self) {
         // After a failure, the views expire on their nodes.
-        let _ = tokio::time::timeout(ABANDON_WAIT, self.end(None)).await;
+        let _ = tokio::time::timeout(ABANDON_TIMEOUT, self.end(None)).await;
     }
 
     async fn end(&self, taken_at_ms: Option<i64>) -> Result<()> {

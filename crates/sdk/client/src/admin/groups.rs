@@ -21,7 +21,7 @@ pub use describe::{GroupDescription, GroupMember, GroupPartition};
 
 /// How long a listing of groups or transactions waits for a shard that has no coordinator. The
 /// election of a new one takes about a second.
-const ELECTION_WAIT: Duration = Duration::from_secs(3);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the nodes are queried again while a listing waits for a coordinator.
 const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -86,7 +86,7 @@ impl Admin {
         request: Q,
         coverage_of: fn(&Q::Response) -> Coverage<'_>,
     ) -> Result<Vec<Q::Response>> {
-        let deadline = Instant::now() + ELECTION_WAIT;
+        let deadline = Instant::now() + COORDINATOR_TIMEOUT;
         loop {
             let responses = self.query_live_nodes(request.clone()).await?;
             let mut covered_shards = BTreeSet::<u32>::new();

@@ -23,7 +23,7 @@ use crate::{Error, Result};
 
 /// How long a step waits for its first event. Without an event, the step still stores the positions
 /// that have advanced over transaction markers and aborted records.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
+const FIRST_EVENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a step waits for more events after its first one.
 const LINGER: Duration = Duration::from_millis(10);
 
@@ -139,7 +139,7 @@ impl Pipe {
         }
 
         self.recover().await?;
-        let first_batch = self.consumer.next_batch(1, FIRST_WAIT).await;
+        let first_batch = self.consumer.next_batch(1, FIRST_EVENT_TIMEOUT).await;
         if first_batch.is_err() {
             // Make the next step recover, because only that restarts a partition that has failed.
             self.is_in_doubt = true;

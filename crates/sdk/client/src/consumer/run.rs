@@ -31,7 +31,7 @@ const WAITING_BYTES_MAX: usize = 16 << 20;
 /// Interval for dropping waiting messages whose partitions now belong to other members.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long handlers may keep running after their messages were lost to the processing timeout.
-const LOST_WAIT: Duration = Duration::from_secs(5);
+const LOST_HANDLERS_GRACE: Duration = Duration::from_secs(5);
 
 impl Consumer {
     /// Calls `handler` for each message until the consumer is closed or an error occurs. A message
@@ -129,7 +129,7 @@ impl Consumer {
                         outcome,
                         Some(Err(RunError::Consumer(Error::ProcessingTimeout(_))))
                     );
-                    let wait = if are_messages_lost { LOST_WAIT } else { timeout };
+                    let wait = if are_messages_lost { LOST_HANDLERS_GRACE } else { timeout };
                     deadline = Some(Instant::now() + wait);
                 }
             }

@@ -14,7 +14,7 @@ use crate::{Result, backoff};
 
 /// How long the nodes are queried for a partition that no leader has described yet. It is long
 /// enough for an election.
-const LEADERS_WAIT: Duration = Duration::from_secs(3);
+const LEADERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A queue and its state.
 #[derive(Clone, Debug, PartialEq)]
@@ -113,7 +113,7 @@ impl Queues {
         };
         let mut calls: FuturesUnordered<_> =
             self.shared.view.load().nodes.keys().map(|node| query(*node, 0)).collect();
-        let deadline = Instant::now() + LEADERS_WAIT;
+        let deadline = Instant::now() + LEADERS_TIMEOUT;
 
         while descriptions.values().any(|it| !it.unavailable.is_empty()) {
             let Ok(Some((node, attempts, result))) = timeout_at(deadline, calls.next()).await

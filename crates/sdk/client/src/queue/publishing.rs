@@ -21,7 +21,7 @@ use crate::stall::StallWarning;
 use crate::{Error, Result, backoff};
 
 /// How long after its timeout [`Queues::wait_settled`] waits for the leader's response.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 /// When queues may deliver a record. A time in the past means now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,7 +245,7 @@ impl Queues {
 
         loop {
             let polling = Box::pin(self.poll_settled(&mut queue, receipt, offset, deadline));
-            let Ok(result) = timeout_at(deadline + RESPONSE_WAIT, polling).await else {
+            let Ok(result) = timeout_at(deadline + RESPONSE_GRACE, polling).await else {
                 return Handling::Pending;
             };
             match result {
@@ -269,7 +269,7 @@ impl Queues {
                     if is_final {
                         return Handling::Unknown;
                     }
-                    if Instant::now() + pause >= deadline + RESPONSE_WAIT {
+                    if Instant::now() + pause >= deadline + RESPONSE_GRACE {
                         return Handling::Pending;
                     }
                     sleep(pause).await;

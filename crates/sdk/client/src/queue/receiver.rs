@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::calls::{Queues, WAIT_MAX, is_permanent, reference};
 use super::locking::{Locked, Offer};
 use crate::clock::FOREVER;
-use crate::leader::OVERDUE;
+use crate::leader::OVERDUE_AFTER;
 use crate::stall::StallWarning;
 use crate::tasks::{Task, spawn_detached, spawn_owned};
 use crate::{ConnectionState, Error, IntoName, Result, backoff};
@@ -35,17 +35,17 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 const EMPTY_RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 /// How long the first `Receive` waits for the slower nodes. Otherwise, receivers that are used only
 /// once would drain the nearest node before any other.
-const FAIRNESS_WAIT: Duration = Duration::from_millis(50);
+const FAIRNESS_DELAY: Duration = Duration::from_millis(50);
 /// How long after the first node's response a call waits for the other nodes, before it returns no
 /// records. It is also the timeout of [`Receiver::close`], and the time for which all leaders must
 /// fail before the state becomes `Reconnecting`.
-const OTHERS_WAIT: Duration = Duration::from_secs(2);
+const SLOW_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after its deadline a call waits for a `Receive` in flight, before it returns no
 /// records.
-const RECEIVE_WAIT: Duration = Duration::from_secs(5);
+const RECEIVE_GRACE: Duration = Duration::from_secs(5);
 /// How many consecutive "not found" errors of a node are retried before it counts as probed. A
 /// reset gives a queue a new id, and causes these errors until the node and the client know it.
-const FAILURES_EXPECTED: u32 = 6;
+const NOT_FOUND_RETRIES_MAX: u32 = 6;
 
 /// Receives the records of one or several queues. See [`Queues::receiver`].
 #[derive(Debug)]
@@ -294,7 +294,7 @@ impl Receiver {
         let locking = self.locking.clone();
         drop(self);
         // After a timeout, the records return to their queue when their locks end.
-        let _ = timeout(OTHERS_WAIT, locking.closed()).await;
+        let _ = timeout(SLOW_NODES_TIMEOUT, locking.closed()).await;
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
@@ -449,7 +449,7 @@ impl Receiver {
             return None;
         }
         let free_at = self.current.map_or(self.throttled_until, |(_, overdue_at)| overdue_at);
-        self.probed_at(free_at, FAIRNESS_WAIT)
+        self.probed_at(free_at, FAIRNESS_DELAY)
     }
 
     /// When the call can end without records.
@@ -457,8 +457,8 @@ impl Receiver {
         if self.lookup.is_some() {
             return None;
         }
-        let earliest = if self.receiving.is_empty() { deadline } else { deadline + RECEIVE_WAIT };
-        self.probed_at(earliest, OTHERS_WAIT)
+        let earliest = if self.receiving.is_empty() { deadline } else { deadline + RECEIVE_GRACE };
+        self.probed_at(earliest, SLOW_NODES_TIMEOUT)
     }
 
     fn start_receive(&mut self, max: usize) {
@@ -482,7 +482,7 @@ impl Receiver {
         let (reply, reply_receiver) = oneshot::channel();
         let running = self.locking.subscribe();
         self.receiving.insert(source, reply_receiver);
-        self.current = Some((source, Instant::now() + OVERDUE));
+        self.current = Some((source, Instant::now() + OVERDUE_AFTER));
         spawn_detached(async move {
             client.lock(source.node, topic, request, reply).await;
             drop(running);
@@ -525,7 +525,7 @@ impl Receiver {
         // recovered. The next `Wait` call returns immediately.
         node.wait = None;
         let failure = Failure::after(node.failure.take(), error);
-        node.is_probed |= !is_stale || failure.count > FAILURES_EXPECTED;
+        node.is_probed |= !is_stale || failure.count > NOT_FOUND_RETRIES_MAX;
         node.paused_until = Some(Instant::now() + failure.pause());
         node.failure = Some(failure);
         Ok(())
@@ -590,7 +590,7 @@ impl Receiver {
             tracing::warn!(%queue, "could not receive for {seconds} s; still retrying: {error}");
         }
 
-        if affects_all && !is_throttled && stalled >= OTHERS_WAIT {
+        if affects_all && !is_throttled && stalled >= SLOW_NODES_TIMEOUT {
             self.publish_state(ConnectionState::Reconnecting);
         } else {
             self.publish_state(self.client_state());

@@ -19,7 +19,7 @@ use crate::{Error, Result, backoff};
 
 /// How long [`Search::resolve_available`] waits for the bounds of all partitions, before it is
 /// satisfied with those of some.
-const OTHERS_WAIT: Duration = Duration::from_secs(1);
+const SLOW_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Allowed clock skew between clients and nodes.
 const CLOCK_SKEW_MS: i64 = 60_000;
 
@@ -140,7 +140,7 @@ impl Search {
     /// # Errors
     /// Fails if no partition is resolved within the client's request timeout.
     pub(crate) async fn resolve_available(&mut self) -> Result<BoundsByPartition> {
-        self.collect(OTHERS_WAIT).await
+        self.collect(SLOW_LEADERS_TIMEOUT).await
     }
 
     /// Returns the unresolved partitions for a later lookup. A start at the latest offset becomes a

@@ -9,14 +9,14 @@ use futures::stream::FuturesUnordered;
 use quipu_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
-use super::OTHERS_WAIT;
+use super::BETTER_RESPONSE_TIMEOUT;
 use crate::clock::FOREVER;
 use crate::shared::Shared;
 use crate::{Error, Result};
 
 /// If an address does not respond within this time, the next one is tried concurrently (RFC 8305,
 /// "Connection Attempt Delay"). A paused process still accepts connections.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 /// An address and its response.
 type AddressResult = (String, Result<v1::MetadataResponse>);
@@ -47,7 +47,7 @@ impl<'a> HedgedMetadataRequest<'a> {
             tokio::select! {
                 biased;
                 Some(response) = self.in_flight.next() => return Some(response),
-                () = tokio::time::sleep(NEXT_AFTER), if !self.addresses.is_empty() => {
+                () = tokio::time::sleep(HEDGE_DELAY), if !self.addresses.is_empty() => {
                     if let Some(address) = last_address {
                         self.client.view.mark_unresponsive(&address);
                     }
@@ -69,11 +69,11 @@ impl<'a> HedgedMetadataRequest<'a> {
         while let Ok(Some((address, response))) = timeout_at(deadline, self.next()).await {
             match response {
                 Ok(response) if response.is_isolated => {
-                    deadline = deadline.min(Instant::now() + OTHERS_WAIT);
+                    deadline = deadline.min(Instant::now() + BETTER_RESPONSE_TIMEOUT);
                     isolated_response.get_or_insert((address, response));
                 }
                 Ok(response) => {
-                    self.client.view.note_source(&address, response.is_isolated);
+                    self.client.view.record_isolation(&address, response.is_isolated);
                     return Ok((address, response));
                 }
                 Err(error) => failures.push((address, error)),
@@ -81,7 +81,7 @@ impl<'a> HedgedMetadataRequest<'a> {
         }
 
         let Some((address, response)) = isolated_response else { return Err(failures) };
-        self.client.view.note_source(&address, response.is_isolated);
+        self.client.view.record_isolation(&address, response.is_isolated);
         Ok((address, response))
     }
 

@@ -125,7 +125,7 @@ async fn an_invalid_token_is_retried_only_after_a_login_and_for_a_limited_time()
     accept(&token, 3_600).await;
     for is_final in [false, false, true] {
         assert_eq!(reject(&token, ErrorCode::Unauthenticated, "").await.is_denied(), is_final);
-        sleep(NEW_KEY_WAIT / 2).await;
+        sleep(NEW_KEY_TIMEOUT / 2).await;
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::attempt::Attempt;
 use super::nack::{Nack, NackAction};
 use super::retries::Retries;
-use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
+use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_TIMEOUT, Work};
 use crate::dead_letters::{FailureDetails, is_for_others, is_letter, placeholder};
 use crate::metrics::RedriveOutcome;
 
@@ -54,19 +54,19 @@ where
         &self,
         mut consumer: Consumer,
         stop: impl Future,
-        handlers_wait: Duration,
+        handlers_timeout: Duration,
     ) -> Result<()> {
         let set_stopping = || {
             self.work.stopping.send_replace(true);
         };
         let work_result = consumer
-            .work_until(|message| self.process(message), stop, handlers_wait, set_stopping)
+            .work_until(|message| self.process(message), stop, handlers_timeout, set_stopping)
             .await
             .map_err(|error| match error {
                 RunError::Consumer(error) | RunError::Handler { error, .. } => error,
             });
 
-        let shutdown_result = consumer.shutdown(SHUTDOWN_WAIT).await;
+        let shutdown_result = consumer.shutdown(SHUTDOWN_TIMEOUT).await;
         work_result.and(shutdown_result)
     }
 

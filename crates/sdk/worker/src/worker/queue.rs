@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::attempt::Attempt;
 use super::locks::Locks;
 use super::nack::{Nack, NackAction};
-use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
+use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_TIMEOUT, Work};
 use crate::dead_letters::Failure;
 use crate::metrics::RedriveOutcome;
 
@@ -94,7 +94,7 @@ where
     pub(super) async fn run(
         &self,
         stop: impl Future,
-        handlers_wait: Duration,
+        handlers_timeout: Duration,
         on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
         let Work { writer, named_topics, reader, stopping, .. } = &self.work;
@@ -125,7 +125,7 @@ where
             stopping.send_replace(true);
             running.extend(received.into_iter().map(|locked| self.process(locked, None).boxed()));
             running.push(receiver.close().boxed());
-            result.and(self.finish(running, handlers_wait).await)
+            result.and(self.finish(running, handlers_timeout).await)
         };
 
         tokio::select! {
@@ -272,18 +272,18 @@ where
     }
 
     /// Waits for the handlers, aborts those that are late, and waits for the last verdicts.
-    async fn finish(&self, mut running: InProgress<'_>, handlers_wait: Duration) -> Result<()> {
+    async fn finish(&self, mut running: InProgress<'_>, handlers_timeout: Duration) -> Result<()> {
         let all_handlers = u32::try_from(self.concurrency).unwrap_or(u32::MAX);
         tokio::select! {
             () = drain(&mut running) => {}
-            _ = timeout(handlers_wait, self.handlers.acquire_many(all_handlers)) => {}
+            _ = timeout(handlers_timeout, self.handlers.acquire_many(all_handlers)) => {}
         }
 
         self.aborting.send_replace(true);
-        timeout(SHUTDOWN_WAIT, drain(&mut running)).await.map_err(|_| {
+        timeout(SHUTDOWN_TIMEOUT, drain(&mut running)).await.map_err(|_| {
             Error::Timeout(Arc::new(TimeoutError {
                 action: format!("settle the last events of queue {:?}", self.work.reader),
-                waited: SHUTDOWN_WAIT,
+                waited: SHUTDOWN_TIMEOUT,
                 attempts: 1,
                 effect: Effect::Unknown,
                 last: None,

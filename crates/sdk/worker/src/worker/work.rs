@@ -17,9 +17,9 @@ use crate::metrics::{self, RedriveOutcome};
 
 /// Timeout for storing positions or verdicts after the handlers have finished or were aborted. The
 /// final commit and leaving a group may take another 4 s.
-pub(super) const SHUTDOWN_WAIT: Duration = Duration::from_secs(5);
+pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an aborted handler task may take to exit. A task that blocks its thread does not exit.
-const ABORT_WAIT: Duration = Duration::from_secs(5);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum pause between attempts, regardless of what the handler requests, to prevent a busy loop.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Maximum pause between attempts, one year. A longer one might overflow an instant.
@@ -100,7 +100,7 @@ where
         };
         if exit.is_err() {
             task.abort();
-            exit = timeout(ABORT_WAIT, task.result()).await;
+            exit = timeout(ABORT_TIMEOUT, task.result()).await;
         }
 
         let limit_seconds = self.processing_timeout.as_secs_f64();

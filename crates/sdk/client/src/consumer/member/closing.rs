@@ -15,7 +15,7 @@ use crate::{ConnectionState, Effect, Error, Result};
 /// How long the final commit and the leave request may each take after the deadline.
 const GRACE: Duration = Duration::from_secs(2);
 /// How long the leave request is retried, which covers the election of a coordinator.
-const LEAVE_WAIT: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Closing {
@@ -94,7 +94,7 @@ impl Member {
         };
         if let Some(leaving_since) = leaving_since {
             let leave_deadline =
-                (leaving_since + LEAVE_WAIT).min(deadline.max(leaving_since) + GRACE);
+                (leaving_since + LEAVE_TIMEOUT).min(deadline.max(leaving_since) + GRACE);
             if now >= leave_deadline {
                 return Progress::Finished;
             }

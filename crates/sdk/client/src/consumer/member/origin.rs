@@ -267,7 +267,7 @@ async fn try_look_up(
     // Look up the topic even if all positions are stored, because the fetcher finds leaders in the
     // view by the topic's name.
     let topic = look_up_topic(client, first).await?;
-    refresh::aliases_until_listed(client, &config.topics, &topic.name).await;
+    refresh::refresh_aliases_until_listed(client, &config.topics, &topic.name).await;
 
     let mut ranges_to_search = BTreeMap::new();
     for partition in partitions {
