@@ -207,6 +207,11 @@ impl Channels {
         });
     }
 
+    /// Records that a node of this client's cluster has responded, so the cluster is not replaced.
+    pub(crate) fn clear_replacement(&self) {
+        *self.replacement_error.lock() = None;
+    }
+
     /// Fails if another cluster now responds at the addresses of this client's cluster. Callers
     /// that retry through outages check this, because they would otherwise wait forever.
     pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {

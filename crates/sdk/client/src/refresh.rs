@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quipu_proto::v1;
 use quipu_types::ErrorCode;
+use tokio::sync::{Notify, watch};
 
 use crate::clock::FOREVER;
 use crate::cluster_view::{ConnectionState, Topic};
@@ -39,15 +40,7 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
         };
 
         let interval = if has_aliases { interval.min(ALIAS_INTERVAL) } else { interval };
-        let is_requested =
-            tokio::time::timeout(interval, refresh_requested.notified()).await.is_ok();
-        // A broker in this process signals its changes, so the periodic refresh waits for one.
-        if !is_requested && let Some(changes) = &mut changes {
-            tokio::select! {
-                _ = changes.changed() => {}
-                () = refresh_requested.notified() => {}
-            }
-        }
+        wait_until_due(&refresh_requested, interval, changes.as_mut()).await;
 
         let Some(client) = client.upgrade() else { return };
         match refresh(&client).await {
@@ -62,6 +55,28 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
         client.view.changed.send_modify(|count| *count += 1);
         drop(client);
         tokio::time::sleep(backoff::pause(failures, INTERVAL_MIN)).await;
+    }
+}
+
+/// Waits until a refresh is requested, or the periodic refresh is due after `interval`.
+///
+/// Only the in-memory broker of `quipu-test-broker` provides `topic_changes`. The periodic refresh
+/// is then postponed until a topic has changed, so that a test can skip days of paused time without
+/// a refresh for each interval.
+async fn wait_until_due(
+    refresh_requested: &Notify,
+    interval: Duration,
+    topic_changes: Option<&mut watch::Receiver<()>>,
+) {
+    let is_requested = tokio::time::timeout(interval, refresh_requested.notified()).await.is_ok();
+    if is_requested {
+        return;
+    }
+
+    let Some(topic_changes) = topic_changes else { return };
+    tokio::select! {
+        _ = topic_changes.changed() => {}
+        () = refresh_requested.notified() => {}
     }
 }
 
@@ -93,7 +108,7 @@ pub(crate) async fn from_any_node(
     match result {
         Ok((address, response)) => {
             client.view.set_connection(ConnectionState::Connected);
-            client.channels.detect_replacement(&[]);
+            client.channels.clear_replacement();
             Ok((address, response))
         }
         Err(mut failures) => {

@@ -28,12 +28,19 @@ pub(crate) struct Shared {
     /// Held while a missing topic is created, so that concurrent events cause only one request.
     pub(crate) creation_lock: tokio::sync::Mutex<()>,
     /// Lookups of queues, by topic and name.
-    pub(crate) queues: Cache<(String, String), v1::ListQueuesResponse>,
+    pub(crate) queues: Cache<QueueLookup, v1::ListQueuesResponse>,
     weak_self: Weak<Self>,
     /// The metadata refresh task. It ends with the runtime in which it was started.
     refresher: Mutex<Option<Task>>,
     /// The address and the error of the most recent failure to connect, until it is reached again.
     connect_failure: Mutex<Option<(String, Error)>>,
+}
+
+/// The arguments of a `ListQueues` request, by which its response is cached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueueLookup {
+    pub(crate) topic: String,
+    pub(crate) name: String,
 }
 
 /// Plain settings; see [`crate::ClientBuilder`] for their meaning.

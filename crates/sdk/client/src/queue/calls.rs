@@ -9,7 +9,7 @@ use quipu_types::{Effect, Retry};
 
 use crate::clock::FOREVER;
 pub(super) use crate::error::rejected;
-use crate::shared::Shared;
+use crate::shared::{QueueLookup, Shared};
 use crate::{Error, Result};
 
 /// The `name` with which [`Queues::look_up`] returns all queues.
@@ -47,7 +47,7 @@ impl Queues {
         name: &str,
         check: impl Fn(&v1::ListQueuesResponse) -> Result<T>,
     ) -> Result<T> {
-        let key = (topic.to_owned(), name.to_owned());
+        let key = QueueLookup { topic: topic.to_owned(), name: name.to_owned() };
         self.shared.queues.check(&key, || self.look_up(topic, name), check).await
     }
 

@@ -121,6 +121,15 @@ impl Failure {
     }
 }
 
+/// What a call of [`Receiver::run`] waits for.
+#[derive(Clone, Copy)]
+enum Goal {
+    /// Up to `max` records, which are locked and returned.
+    Records { max: usize },
+    /// A partition with ready records. No `Receive` is started, and no record is returned.
+    Readiness,
+}
+
 enum Event {
     LookedUp(Result<Vec<Vec<Queue>>>),
     Waited(NodeId, Result<v1::WaitReadyResponse>),
@@ -199,7 +208,7 @@ impl Receiver {
     /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`, `DENIED`. Other failures are retried and logged, and are
     /// returned only if no leader is reachable at the end of `wait`. The receiver stays usable.
     pub async fn receive(&mut self, max: usize, wait: Duration) -> Result<Vec<Locked>> {
-        self.run(Some(max), wait).await
+        self.run(Goal::Records { max }, wait).await
     }
 
     /// Waits like [`Self::receive`], and returns whether a record is ready. It locks nothing, so
@@ -208,7 +217,7 @@ impl Receiver {
     /// # Errors
     /// As [`Self::receive`].
     pub async fn ready(&mut self, wait: Duration) -> Result<bool> {
-        self.run(None, wait).await?;
+        self.run(Goal::Readiness, wait).await?;
         Ok(!self.ready.is_empty())
     }
 
@@ -220,8 +229,8 @@ impl Receiver {
     }
 
     /// Drives the lookups and the calls to the nodes, until `goal` is reached or `wait` has passed.
-    async fn run(&mut self, max: Option<usize>, wait: Duration) -> Result<Vec<Locked>> {
-        if max == Some(0) || self.subscriptions.is_empty() {
+    async fn run(&mut self, goal: Goal, wait: Duration) -> Result<Vec<Locked>> {
+        if matches!(goal, Goal::Records { max: 0 }) || self.subscriptions.is_empty() {
             return Err(Error::invalid(
                 "receive needs a queue, and a maximum of at least 1 record",
             ));
@@ -261,7 +270,12 @@ impl Receiver {
                 Some(Event::LookedUp(result)) => self.on_lookup(result)?,
                 Some(Event::Waited(node, Ok(response))) => self.on_ready(node, &response.ready),
                 Some(Event::Received(source, Ok(offer))) => {
-                    records = self.accept_offer(source, offer, max.unwrap_or(0))
+                    let max = match goal {
+                        Goal::Records { max } => max,
+                        // The offer is left from an earlier `receive`. Its records are deferred.
+                        Goal::Readiness => 0,
+                    };
+                    records = self.accept_offer(source, offer, max);
                 }
                 Some(
                     Event::Waited(node, Err(error))
@@ -269,9 +283,9 @@ impl Receiver {
                 ) => {
                     self.record_failure(node, error)?;
                 }
-                None if receive_at.is_some_and(|at| at <= now) => match max {
-                    Some(max) => self.start_receive(max),
-                    None => return Ok(records),
+                None if receive_at.is_some_and(|at| at <= now) => match goal {
+                    Goal::Records { max } => self.start_receive(max),
+                    Goal::Readiness => return Ok(records),
                 },
                 None if end_at.is_some_and(|at| at <= now) => {
                     self.report_failures()?;

@@ -48,6 +48,15 @@ const HEADERS: [(Attribute, &str); 12] = [
     (Attribute::User, "ce_authid"),
 ];
 
+const _: () = {
+    let mut index = 0;
+    while index < HEADERS.len() {
+        let (attribute, _) = HEADERS[index];
+        assert!(attribute as usize == index, "HEADERS must be in the order of the variants");
+        index += 1;
+    }
+};
+
 impl Attribute {
     /// The attribute whose `CloudEvents` name is `name`, as in a field of a structured event.
     pub(super) fn named(name: &str) -> Option<Self> {

@@ -36,6 +36,14 @@ struct FailureHistory {
     first_failed_at: Option<TimestampMs>,
 }
 
+/// What follows an attempt at an event.
+enum AttemptOutcome {
+    /// The event needs no further attempt.
+    Finished,
+    /// The next attempt follows after this pause.
+    RetryAfter(Duration),
+}
+
 /// How the wait for a retry has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RetryWait {
@@ -102,11 +110,11 @@ where
                 return Ok(());
             }
 
-            let next_pause = self
+            let outcome = self
                 .attempt(&handle, &event, &mut history, turn, is_alone)
                 .await
                 .map_err(RunError::Consumer)?;
-            let Some(pause) = next_pause else { return Ok(()) };
+            let AttemptOutcome::RetryAfter(pause) = outcome else { return Ok(()) };
             if self.wait_for_retry(pause, &handle).await == RetryWait::Interrupted {
                 return Ok(());
             }
@@ -127,8 +135,7 @@ where
         }
     }
 
-    /// Calls the handler once, unless the event has already crashed too many processes. Returns the
-    /// pause before the next attempt, or `None` if the event is settled.
+    /// Calls the handler once, unless the event has already crashed too many processes.
     async fn attempt(
         &self,
         handle: &Handle,
@@ -136,7 +143,7 @@ where
         history: &mut FailureHistory,
         turn: SemaphorePermit<'_>,
         is_alone: bool,
-    ) -> Result<Option<Duration>> {
+    ) -> Result<AttemptOutcome> {
         let has_attempts_left = self.retries.pause(history.failures).is_some();
         let result = if has_attempts_left {
             handle
@@ -155,27 +162,28 @@ where
         // If the event is handled in isolation, keep its permits until its outcome is stored,
         // because the next event may crash the process. Otherwise release them now.
         let _held_turn = is_alone.then_some(turn);
-        let pause = match result {
+        let outcome = match result {
             Ok(()) => {
                 handle.ack_later();
-                None
+                AttemptOutcome::Finished
             }
             Err(nack) => {
                 if nack.is_failure() {
                     handle.count_error();
                 }
-                let pause = self.record_nack(event, &nack, history);
-                if pause.is_none() {
+                if let Some(pause) = self.record_nack(event, &nack, history) {
+                    AttemptOutcome::RetryAfter(pause)
+                } else {
                     self.store_dead_letter(handle, event, &nack, history).await?;
+                    AttemptOutcome::Finished
                 }
-                pause
             }
         };
 
         if is_alone {
             handle.end().await;
         }
-        Ok(pause)
+        Ok(outcome)
     }
 
     /// The reason to skip an event without calling the handler, if there is one.

@@ -22,7 +22,30 @@ use crate::dead_letters::RENEWALS_PER_LOCK;
 const RESEND_PAUSE: Duration = Duration::from_secs(1);
 
 /// Identifies one partition of a queue.
-type PartitionKey = (u64, u32);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct PartitionKey {
+    queue_id: u64,
+    partition: u32,
+}
+
+/// Identifies a lock within its partition.
+#[derive(PartialEq, Eq, Hash)]
+struct LockKey {
+    offset: u64,
+    lock: u64,
+}
+
+impl LockKey {
+    const fn of(receipt: &Receipt) -> Self {
+        Self { offset: receipt.offset, lock: receipt.lock }
+    }
+}
+
+struct HeldLock {
+    receipt: Receipt,
+    lock_time: Duration,
+}
+
 type Response = oneshot::Sender<Result<SettleOutcome>>;
 
 pub(super) struct Locks {
@@ -41,7 +64,7 @@ struct State {
 #[derive(Default)]
 struct Partition {
     /// The locks that have no verdict yet, and are therefore renewed.
-    held: HashMap<(u64, u64), (Receipt, Duration)>,
+    held: HashMap<LockKey, HeldLock>,
     /// The verdicts for the next call, each with the channel for its outcome. The list is bounded,
     /// because each record in progress has at most one.
     verdicts: Vec<(Settlement, Response)>,
@@ -67,7 +90,10 @@ impl Locks {
     pub(super) fn hold(&self, Locked { receipt, lock_time, .. }: &Locked) {
         let mut state = self.state.lock();
         let held = &mut state.partition_of(receipt).held;
-        held.insert((receipt.offset, receipt.lock), (receipt.clone(), *lock_time));
+        held.insert(
+            LockKey::of(receipt),
+            HeldLock { receipt: receipt.clone(), lock_time: *lock_time },
+        );
 
         let due = Instant::now() + *lock_time / RENEWALS_PER_LOCK;
         if state.renew_at.is_none_or(|at| due < at) {
@@ -98,7 +124,7 @@ impl Locks {
         let (response, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         let partition = state.partition_of(&settlement.receipt);
-        partition.held.remove(&(settlement.receipt.offset, settlement.receipt.lock));
+        partition.held.remove(&LockKey::of(&settlement.receipt));
         partition.verdicts.push((settlement, response));
         self.changed.notify_one();
         receiver
@@ -160,7 +186,8 @@ impl Locks {
 
 impl State {
     fn partition_of(&mut self, receipt: &Receipt) -> &mut Partition {
-        self.partitions.entry((receipt.queue_id, receipt.partition)).or_default()
+        let key = PartitionKey { queue_id: receipt.queue_id, partition: receipt.partition };
+        self.partitions.entry(key).or_default()
     }
 
     fn mark_renewals_due(&mut self) {
@@ -168,7 +195,7 @@ impl State {
             partition.is_renewal_due = true;
         }
         let held = self.partitions.values().flat_map(|partition| partition.held.values());
-        let shortest = held.map(|(_, lock_time)| *lock_time).min();
+        let shortest = held.map(|lock| lock.lock_time).min();
         self.renew_at = shortest.map(|lock_time| Instant::now() + lock_time / RENEWALS_PER_LOCK);
     }
 }
@@ -182,7 +209,7 @@ impl Partition {
         let (mut settlements, responses): (Vec<_>, _) = self.verdicts.drain(..).unzip();
         if self.is_renewal_due {
             self.is_renewal_due = false;
-            settlements.extend(self.held.values().map(|(receipt, _)| receipt.renew()));
+            settlements.extend(self.held.values().map(|lock| lock.receipt.renew()));
         }
         if settlements.is_empty() {
             return None;
