@@ -10,11 +10,13 @@ use tokio::sync::{Notify, watch};
 use crate::clock::FOREVER;
 use crate::cluster_view::{ConnectionState, Topic};
 use crate::shared::Shared;
-use crate::{Error, ServerError, backoff};
+use crate::{Error, backoff};
 
 mod answers;
+mod evidence;
 
 pub(crate) use answers::HedgedMetadataRequest;
+use evidence::LookupEvidence;
 
 /// Minimum interval between refreshes, regardless of how many are requested.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -129,50 +131,36 @@ pub(crate) async fn from_any_node(
 /// `UNKNOWN_TOPIC`, or an error if no server responded. If the name is an alias, the error says so,
 /// and the alias is in the view.
 pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Error> {
-    let mut best_error = None;
-    let mut is_listed = false;
+    let mut evidence = LookupEvidence::default();
     let mut wait = FOREVER;
     let mut responses =
         HedgedMetadataRequest::new(client, vec![name.to_owned()], client.view.addresses());
 
-    while let Ok(Some((from, response))) = tokio::time::timeout(wait, responses.next()).await {
-        match response {
-            Ok(response) => {
-                client.view.merge(&response, &from)?;
-                // The view keeps a topic through the first responses that report it as unknown.
-                if let Some(topic) = client.view.topic(name).filter(|it| it.unknown_reports == 0) {
-                    return Ok(topic);
-                }
-                if let Some(topics) = client.view.alias(name) {
-                    // The next refresh is then scheduled with the interval for aliases.
-                    client.want_refresh();
-                    return Err(alias_error(name, &topics));
-                }
-
-                // The view ignores a response that is older than one it has seen.
-                is_listed |= response.topics.iter().any(|it| it.name == name && it.error.is_none());
-                if let Some(error) = response.topics.into_iter().find_map(|topic| topic.error) {
-                    best_error = Some(Error::from_proto(error, &from));
-                }
-                wait = BETTER_RESPONSE_TIMEOUT;
+    while let Ok(Some((from, result))) = tokio::time::timeout(wait, responses.next()).await {
+        let response = match result {
+            Ok(response) => response,
+            Err(error) => {
+                evidence.record_failed_call(error);
+                continue;
             }
-            // A failed call does not replace what a node has reported about the topic.
-            Err(error) => best_error = best_error.or(Some(error)),
-        }
-    }
+        };
 
-    if let Some(error) = best_error {
-        return Err(error);
+        client.view.merge(&response, &from)?;
+        // The view drops a topic only after several responses have reported it as unknown, so
+        // a cached topic counts as found only if the latest response did not.
+        if let Some(topic) = client.view.topic(name).filter(|it| it.unknown_reports == 0) {
+            return Ok(topic);
+        }
+        if let Some(topics) = client.view.alias(name) {
+            // Wake the refresh task, so that it switches to `ALIAS_INTERVAL`.
+            client.want_refresh();
+            return Err(alias_error(name, &topics));
+        }
+
+        evidence.record_response(name, response, &from);
+        wait = BETTER_RESPONSE_TIMEOUT;
     }
-    if is_listed {
-        let text = format!("only outdated metadata of topic {name:?} is available: retry");
-        let error = ServerError::local(ErrorCode::ControllerUnavailable, text);
-        return Err(Error::Server(Arc::new(ServerError {
-            retry: BETTER_RESPONSE_TIMEOUT.into(),
-            ..error
-        })));
-    }
-    Err(Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found")))
+    Err(evidence.into_error(name))
 }
 
 /// The error for an alias in a place that requires a topic.
