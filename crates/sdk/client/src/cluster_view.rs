@@ -13,7 +13,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::v1;
-use quipu_types::{ByteCount, ErrorCode, NodeId, TopicId, limits};
+use quipu_types::{ByteCount, ErrorCode, NodeId, TopicId, limits, parse_duration_ms};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -373,6 +373,9 @@ impl ClusterView {
     }
 
     /// Merges a topic that this client created or changed, because other nodes may not know it yet.
+    ///
+    /// A description has its settings only as text, so this derives the fields that a node computes
+    /// for a metadata response. The next refresh replaces them with the node's values.
     pub(crate) fn merge_topic(&self, topic: &v1::TopicDescription) {
         let partitions = topic.partitions.iter().map(|partition| v1::PartitionMetadata {
             leader_node: partition.leader_node,
@@ -383,6 +386,8 @@ impl ClusterView {
             entry.map_or("", |entry| entry.value.as_str())
         };
         let limit = setting("max-batch-bytes").parse::<ByteCount>().ok();
+        let has_raised_timestamp_limit = parse_duration_ms(setting("timestamp-ahead-max"))
+            .is_some_and(|ahead_ms| ahead_ms > limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs());
 
         let topic = v1::TopicMetadata {
             name: topic.name.clone(),
@@ -392,8 +397,8 @@ impl ClusterView {
             requires_keys: setting("cleanup-policy").contains("compact"),
             is_store: setting(quipu_types::stream::SETTING) == "on",
             requires_schemas: matches!(setting("schema-validation"), "id" | "full"),
-            accepts_future_timestamps: setting("timestamp-type") == "log-append"
-                || !matches!(setting("timestamp-ahead-max"), "" | "1h"),
+            has_log_append_time: setting("timestamp-type") == "log-append",
+            accepts_future_timestamps: has_raised_timestamp_limit,
             ..v1::TopicMetadata::default()
         };
         self.update(|view| merge_topic_metadata(view, &topic, &[]));
