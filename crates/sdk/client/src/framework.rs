@@ -15,6 +15,7 @@ pub use crate::consumer::{Handle, QueueSubscription};
 pub use crate::first_use::auto_create;
 pub use crate::metrics::{Consuming, SkipReason, skipped};
 use crate::position::NO_LEADER_EPOCH;
+pub use crate::queue::calls::type_filter;
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
 pub use crate::tasks::{Task, spawn_detached, spawn_owned};

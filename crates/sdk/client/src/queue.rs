@@ -20,7 +20,7 @@
 //! ```
 
 mod admin;
-mod calls;
+pub(crate) mod calls;
 mod describe;
 mod locking;
 mod publishing;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::queue::{QueueError, check_name};
+use quipu_types::queue::{QueueError, QueueSettings, check_name};
 use quipu_types::{Effect, Retry};
 
 use crate::clock::FOREVER;
@@ -82,4 +82,30 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 /// Converts to milliseconds, rounding up so that no delay or pause ends early.
 pub(super) fn millis(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
+}
+
+/// Default settings with the `types` of `queue`, for checking which events the queue delivers. The
+/// other settings are not parsed, because a newer node may have some that this client rejects.
+///
+/// # Errors
+/// `INVALID_QUEUE` if `types` cannot be parsed.
+pub fn type_filter(queue: &v1::Queue) -> Result<QueueSettings> {
+    let types = queue.settings.get("types").cloned().unwrap_or_default();
+    QueueSettings::parse(&[("types".to_owned(), types)].into()).map_err(rejected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_setting_does_not_hide_the_types_of_a_queue() {
+        let mut queue = v1::Queue::default();
+        queue.settings.insert("types".to_owned(), "FeePaid".to_owned());
+        queue.settings.insert("from-a-newer-release".to_owned(), "on".to_owned());
+
+        let filter = type_filter(&queue).unwrap();
+        assert!(filter.delivers(Some(b"FeePaid".as_slice())));
+        assert!(!filter.delivers(Some(b"CaseFiled".as_slice())));
+    }
 }

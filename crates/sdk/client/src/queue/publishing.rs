@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_proto::v1::{self, Queue};
-use quipu_types::queue::{DUE_HEADER, Handling, QueueSettings};
+use quipu_types::queue::{DUE_HEADER, Handling};
 use quipu_types::record::RecordHeader;
 use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId, print_duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::calls::{
-    ALL_QUEUES, Queues, WAIT_MAX, find_queue, is_permanent, millis, reference, rejected,
+    ALL_QUEUES, Queues, WAIT_MAX, find_queue, is_permanent, millis, reference, type_filter,
 };
 use super::settle::fields;
 use crate::record::{NewRecord, Receipt};
@@ -207,13 +207,11 @@ impl Queues {
         let topic = &self.shared.written_topic(topic).await?.name;
         let check = |list: &v1::ListQueuesResponse| {
             let queue = find_queue(&list.queues, topic, name)?;
-            // A newer node may have other settings that this client cannot parse.
-            let types = queue.settings.get("types").cloned().unwrap_or_default();
-            let filter = QueueSettings::parse(&[("types".to_owned(), types.clone())].into());
-            if filter.map_err(rejected)?.delivers(event_type.map(str::as_bytes)) {
+            if type_filter(&queue)?.delivers(event_type.map(str::as_bytes)) {
                 return Ok(queue);
             }
 
+            let types = queue.settings.get("types").map_or("", String::as_str);
             let text = format!(
                 "queue {name:?} of topic {topic} delivers only the types {types}, so it would \
                  never handle {:.255}: name another queue",

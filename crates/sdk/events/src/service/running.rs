@@ -5,8 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use quipu_client::framework::{Task, spawn_owned};
-use quipu_types::queue::QueueSettings;
+use quipu_client::framework::{Task, spawn_owned, type_filter};
 use quipu_worker::Worker;
 use tokio::sync::watch;
 use tracing::Instrument;
@@ -211,8 +210,7 @@ async fn fetch_listed_types(service: &Service) -> Result<BTreeSet<String>, Servi
     let queues = service.bus.client().queues();
     for topic in service.named_topics() {
         let types = match Box::pin(queues.list(Some(&topic), Some(queue))).await?.pop() {
-            // The cluster has validated the settings of an existing queue.
-            Some(existing) => QueueSettings::parse(&existing.settings).unwrap_or_default().types,
+            Some(existing) => type_filter(&existing)?.types,
             None => service.types.iter().flatten().cloned().collect(),
         };
         for event_type in service.routes.iter().filter_map(|route| route.event_type) {

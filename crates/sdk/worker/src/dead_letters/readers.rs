@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quipu_client::framework::type_filter;
 use quipu_client::{GroupDescription, Result};
 use quipu_types::queue::{QueueSettings, TYPE_HEADER};
 use quipu_types::{Enforcement, ErrorCode};
@@ -150,8 +151,7 @@ impl<'a> Readers<'a> {
             };
             let mut settings_by_topic = BTreeMap::new();
             for queue in found.into_iter().filter(|queue| queue.name == name) {
-                // The cluster has validated the settings of an existing queue.
-                let settings = QueueSettings::parse(&queue.settings).unwrap_or_default();
+                let settings = type_filter(&queue)?;
                 settings_by_topic.insert(queue.topic, settings);
             }
             self.queues.insert(name.to_owned(), settings_by_topic);
