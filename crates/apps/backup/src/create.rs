@@ -24,11 +24,14 @@ use crate::verify::Summary;
 use copy::{Copier, Uploaded};
 use source::{Point, Source, View};
 
-/// How often the views are renewed and the progress is saved.
+/// How often a run renews its views, so that the nodes keep its backup point, and saves its
+/// progress file.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A rolling restart loses one backup point for each node.
+/// Maximum number of backup points that one run takes before it fails. A point is lost when a node
+/// restarts, so a rolling restart costs one point per node.
 const POINTS_MAX: u32 = 10;
-/// How long a failed run may take to save its progress. The storage may be what failed.
+/// Timeout for saving or deleting the progress file at the end of a run. The storage may be the
+/// reason why the run failed, so the wait must be bounded.
 const LAST_SAVE_WAIT: Duration = Duration::from_secs(10);
 
 /// A complete backup.
@@ -107,7 +110,8 @@ impl<'a> Run<'a> {
             }
         }
 
-        // If one of these fails, the next run uploads more, or a later prune deletes the file.
+        // Both errors can be ignored. If saving the progress file fails, the next run uploads some
+        // objects again. If deleting it fails, a later prune deletes it.
         if outcome.is_err() && uploaded.lock().objects > 0 {
             let _ = tokio::time::timeout(LAST_SAVE_WAIT, self.save_progress()).await;
         } else {
@@ -126,12 +130,14 @@ impl<'a> Run<'a> {
         slot: &mut Option<S::View>,
     ) -> Result<Created> {
         let observer = self.copier.observer;
-        // This precedes the backup point, so that no object comes from a later one.
+        // Inherit objects before taking the backup point. Otherwise they could come from a
+        // concurrent run whose point is later than ours.
         let newest_backup = loop {
             if let Inheritance::Done { newest_backup } = self.inherit().await? {
                 break newest_backup;
             }
-            // A prune reads a progress file only once, so another base needs another file.
+            // The next attempt inherits other objects. A concurrent prune reads each progress file
+            // only once, and would miss them in our current file, so continue under a new run id.
             let run = std::mem::replace(&mut self.copier.run, new_run_id());
             self.copier.repository.delete(Folder::Unfinished, &run).await?;
         };
@@ -181,7 +187,8 @@ impl<'a> Run<'a> {
             }
         };
 
-        // From here on, the progress file protects the objects.
+        // A prune keeps every object that a progress file lists, so saving ours protects the
+        // inherited objects.
         self.save_progress().await?;
         if let Some((folder, name)) = base_file {
             let is_intact = match repository.load(folder, &name).await {
@@ -263,7 +270,8 @@ impl<'a> Run<'a> {
     ) -> Result<Created> {
         let Copier { repository, observer, manifest, run, uploaded } = &self.copier;
         let mut taken_at = manifest.lock().taken_at;
-        // Restore and prune rely on the order of the times.
+        // Restore and prune take the backup with the latest time for the newest one, so this backup
+        // must be dated after all others, even if a clock was set back.
         if let Some(newest_backup) = newest_backup
             && newest_backup >= taken_at
         {
@@ -283,7 +291,8 @@ impl<'a> Run<'a> {
         let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
         saving.await?;
 
-        // A prune deletes the progress file and the objects of a run that was suspended for long.
+        // If this run was suspended for a long time, a prune may have deleted its progress file and
+        // its objects. The manifest would then name missing objects, so withdraw it.
         if repository.objects.head(&repository.path(Folder::Unfinished, run)).await?.is_none() {
             repository.delete(Folder::Backups, &name).await?;
             return Err(Error::Vanished { url: repository.url(Folder::Unfinished, run) });

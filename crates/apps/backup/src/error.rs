@@ -4,7 +4,8 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Receives the reports of a long operation.
 pub trait Observer: Sync {
-    /// The total can be an estimate, and can change.
+    /// Reports that `done` of `total` units are complete. `total` can be an estimate, and can
+    /// change between calls.
     fn progress(&self, done: u64, total: u64);
     /// Another activity begins, whose progress counts items.
     fn stage(&self, _activity: &'static str) {}

@@ -41,7 +41,8 @@ pub struct Manifest {
     pub topics: Vec<Topic>,
 }
 
-/// Identifies an erasure. A cluster whose disks were put back from a copy uses numbers again.
+/// Identifies an erasure. Its number alone is not unique, because a cluster whose disks were
+/// replaced with an older copy assigns numbers again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ErasureId {
     pub id: u64,
@@ -78,7 +79,7 @@ pub struct Topic {
     pub tombstone_ms: Option<u64>,
     /// Whether only the settings were saved. All partitions are then empty, at offset 0.
     pub is_excluded: bool,
-    /// By index.
+    /// The topic's partitions, ordered by partition index.
     pub partitions: Vec<Partition>,
 }
 
@@ -92,14 +93,17 @@ pub struct Partition {
     #[serde(with = "as_base64")]
     pub checkpoint: Bytes,
     pub positions: Vec<Position>,
-    /// The backup point of the last whole copy, if later runs have only added to its end.
+    /// The backup point at which the partition was last copied from its start. It is set only while
+    /// later runs have done nothing but append objects to that copy.
     pub copied_whole_at: Option<TimestampMs>,
-    /// In offset order. The first may start before the log start.
+    /// The data objects, in offset order. The first may start before `log_start`.
     pub objects: Vec<Object>,
-    /// The batches after the objects, which [`crate::Repository::end_transactions`] has added.
+    /// The commit and abort markers that [`crate::Repository::end_transactions`] has added after
+    /// the last object. They exist only in memory.
     #[serde(skip)]
     pub(crate) markers: Vec<Bytes>,
-    /// Decoded from the checkpoint by the same function.
+    /// The state of transactions, which [`crate::Repository::end_transactions`] decodes from
+    /// `checkpoint`.
     #[serde(skip)]
     pub(crate) transactions: Arc<Transactions>,
 }
@@ -148,7 +152,8 @@ impl Manifest {
         let manifest: Self = match serde_json::from_slice(json) {
             Ok(manifest) => manifest,
             Err(error) => {
-                // Another version may have other fields.
+                // Check the version on its own, because a manifest of another version may have
+                // other fields, and would be reported as malformed.
                 if let Ok(Versioned { version }) = serde_json::from_slice(json)
                     && version != VERSION
                 {

@@ -16,7 +16,8 @@ use crate::repository::{Folder, Repository, backup_name, erasure_name};
 use crate::verify::Inventory;
 
 const DAY_MS: i64 = 86_400_000;
-/// A run saves its progress every minute, so after this time it has stopped.
+/// Age of a progress file at which its run counts as stopped. An active run saves the file every
+/// minute.
 const STOPPED_AFTER: Duration = Duration::from_hours(1);
 /// How long a stopped run can be continued, if no later run has finished.
 const PROGRESS_KEPT: Duration = Duration::from_hours(7 * 24);
@@ -137,7 +138,8 @@ impl<'a> Prune<'a> {
             self.visited_files.remove(file);
         }
 
-        // Since the plan, a run may have started from one of those files.
+        // Since the plan was made, a new run may have inherited objects from a file that was just
+        // deleted. Read the new progress files, so that those objects are kept.
         self.spare_used().await?;
         let objects = self.old_objects().into_keys().map(|name| (Folder::Data, name));
         let marks = self.unused.marks.keys().map(|name| (Folder::Damaged, name));
@@ -168,7 +170,8 @@ impl<'a> Prune<'a> {
     async fn spare_used(&mut self) -> Result<()> {
         loop {
             let visited_before = self.visited_files.len();
-            // A run writes its manifest before it deletes its progress file, hence this order.
+            // A finishing run writes its manifest and then deletes its progress file. Listing the
+            // progress files first therefore finds at least one of the two.
             for folder in [Folder::Unfinished, Folder::Backups] {
                 for name in self.repository.list(folder).await?.into_keys() {
                     let is_new = self.visited_files.insert((folder, name.clone()));

@@ -119,7 +119,7 @@ fn parse_batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBat
     Ok(batches)
 }
 
-/// Runs on another thread, so that transfers continue meanwhile.
+/// Computes the SHA-256 hash of `content` on another thread, so that transfers continue meanwhile.
 pub(crate) async fn sha256(content: &Bytes) -> String {
     let content = content.clone();
     let hash = tokio::task::spawn_blocking(move || Sha256::digest(content)).await;

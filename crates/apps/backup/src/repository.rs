@@ -14,9 +14,11 @@ use serde::Serialize;
 use crate::error::{Error, Result};
 use crate::manifest::{ErasureId, InvalidManifest, Manifest};
 
-/// The size of a manifest without compression. This is enough for four million objects.
+/// Maximum size of a JSON file, such as a manifest, after decompression. This is enough for a
+/// manifest with four million objects.
 const DOCUMENT_BYTES_MAX: usize = 1 << 30;
-/// How many folders of a location without backups are searched for them, with one request each.
+/// Maximum number of subfolders that are searched for backups if the location itself has none. Each
+/// costs one request, and the result only improves the error message.
 const SEARCHED_FOLDERS_MAX: usize = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -254,8 +256,10 @@ fn parse_erasure(file: &Bytes) -> Result<Erasure, String> {
     serde_json::from_slice(&decompress(file)?).map_err(|error| error.to_string())
 }
 
-/// A topic that was restored after a backup has another id. An erasure in it also covers the topic
-/// of that name in the backup, or a second restore would bring the keys back.
+/// Extends an erasure that started after a backup to the backup's topics with the same names.
+///
+/// An erasure names topics by id, and a restored topic gets a new id. Without this step, restoring
+/// the backup a second time would bring back the keys that were erased in between.
 fn with_earlier_topics(mut erasure: Erasure, manifest: &Manifest) -> Erasure {
     if erasure.started > manifest.taken_at {
         for name in Vec::from_iter(erasure.topics.values().map(|it| it.name.clone())) {
@@ -273,7 +277,8 @@ pub(crate) fn time_text(time: TimestampMs) -> String {
         .map_or_else(|_| time.to_string(), |time| format!("{time:.3}"))
 }
 
-/// Some file systems do not allow colons.
+/// The file name of the backup taken at `time`. It has no colons, because some file systems do not
+/// allow them.
 pub(crate) fn backup_name(time: TimestampMs) -> String {
     time_text(time).replace(':', "-")
 }

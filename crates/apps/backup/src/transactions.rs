@@ -86,7 +86,11 @@ impl<'a> CommittedReader<'a> {
         Ok(None)
     }
 
-    /// The lookup cannot wait for a page, so it is repeated after each page that it lacks.
+    /// Whether a batch belongs to an aborted transaction.
+    ///
+    /// The lookup needs pages of aborted transactions, which are stored in markers. It is
+    /// synchronous, so it fails with the offset of a missing page; this function loads that page
+    /// and retries.
     async fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool> {
         loop {
             let page = |marker_offset| {
@@ -115,7 +119,7 @@ impl<'a> CommittedReader<'a> {
             );
             // A missing page becomes an empty page, which the next lookup reports as damage.
             let page = reader.next().await?.and_then(|marker| marker.page()).unwrap_or_default();
-            // A slice would keep its whole object in memory.
+            // Copy the page, because a slice of `Bytes` would keep its whole data object in memory.
             self.pages.insert(marker_offset, Bytes::copy_from_slice(&page));
         }
     }

@@ -114,7 +114,8 @@ impl Invocation {
         let arguments = Vec::from_iter(arguments);
         let program = || help::program().version(version);
         let matches = match program().try_get_matches_from(arguments.clone()) {
-            // clap prints the help only if there is no argument, and counts a variable as one.
+            // clap prints the help only if there are no arguments, and counts an environment
+            // variable as an argument. Parse again without the variables to get the help.
             Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
                 program().mut_args(|arg| arg.env(None)).try_get_matches_from(arguments)
             }

@@ -72,7 +72,7 @@ async fn choose_topic(client: &Client, args: &BenchArgs) -> anyhow::Result<Strin
     let admin = client.admin();
     let create = |name: String| admin.create_topic(NewTopic::new(name).partitions(args.partitions));
     let created = match create(name.clone()).await {
-        // The prefix exempts the name from the cluster's naming rule.
+        // Retry with the prefix `quipu.`, which exempts a name from the cluster's naming rule.
         Err(error) if error.code() == Some(ErrorCode::TopicNameNotAllowed) => {
             create(format!("quipu.{name}")).await
         }

@@ -16,7 +16,8 @@ use crate::context;
 /// The service name of the command line, in the logs of nodes and as the source of typed events.
 pub(crate) const SERVICE: &str = "quipu-cli";
 
-/// A smaller difference from the cluster's time may be only the delay of a response.
+/// Maximum difference between this machine's clock and the cluster's that is not corrected. A
+/// difference this small may be only the delay of the response that measured it.
 const CLOCK_TOLERANCE_MS: u64 = 5_000;
 
 /// A cluster, and how to connect to it.

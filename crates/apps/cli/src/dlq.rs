@@ -68,7 +68,9 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                 let count =
                     for_each_chunk(global, &dead_letters, &selection, CHUNK_SIZE, discard).await?;
                 if count == 0 {
-                    // Offsets without a record are otherwise settled only with their neighbours.
+                    // Erased offsets count as open until they are settled, which normally happens
+                    // together with a neighbouring dead letter. None was discarded, so settle them
+                    // here.
                     dead_letters.settle_erased(std::slice::from_ref(&selection.topic)).await?;
                 }
                 print_count(global, count, "discarded", &BTreeSet::new())
@@ -292,7 +294,8 @@ fn with_settled_count(count: usize, error: anyhow::Error) -> anyhow::Error {
 }
 
 fn progress_bar(chunk_size: usize) -> ProgressBar {
-    // Chunks of one are for printing each dead letter, which a bar would disturb.
+    // A caller that prints each dead letter uses a `chunk_size` of 1. A bar would garble its
+    // output.
     if chunk_size == 1 || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

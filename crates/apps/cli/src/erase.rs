@@ -63,7 +63,8 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
     let effect =
         format!("permanently removes all events of {keys_text} from {}", topics.join(", "));
     confirm("erase", args.yes, &effect)?;
-    // A topic that starts to match a pattern meanwhile was not confirmed.
+    // Send the confirmed topic names instead of the patterns. A topic that was created since the
+    // preview could match a pattern, although the user has not confirmed it.
     let confirmed = NewErasure { topics, validate_only: false, ..request };
     let id = admin.start_erasure(confirmed).await?.id;
     output::note(&format!("erasure {id} has started"));

@@ -98,7 +98,8 @@ async fn from_cluster(
         found => Ok(found?),
     };
 
-    // A reader would wait for an end offset that a partition has not reached.
+    // A reader would wait until each partition reaches the offset in `until`. Read the partitions
+    // that end before it separately, up to their current end.
     let (short_partitions, long_partitions): (Vec<u32>, Vec<u32>) =
         ends.keys().partition(|index| matches!(until, End::Offset(end) if end > ends[*index]));
     for (partitions, until) in [(long_partitions, until), (short_partitions, End::Latest)] {

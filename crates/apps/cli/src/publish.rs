@@ -112,7 +112,8 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
     })
 }
 
-/// An append is a request of the client, to which the producer's settings do not apply.
+/// Connects a client for publishing to a store, and rejects the flags that a store cannot obey.
+/// Appends bypass the producer's settings, so `--timeout` becomes the client's request timeout.
 async fn store_client(global: &Global, args: &PubArgs) -> anyhow::Result<Client> {
     let why =
         "a store always waits for a quorum, and does not compress: omit --acks and --compression";
@@ -125,7 +126,8 @@ async fn store_client(global: &Global, args: &PubArgs) -> anyhow::Result<Client>
     Ok(builder.request_timeout(crate::start_point::duration(&args.timeout)?).connect().await?)
 }
 
-/// Fails if `publish` is denied. A denied lookup names only `describe`, which `publish` includes.
+/// Fails if the caller may not publish to `topic`. The error of a denied topic lookup would name
+/// the permission `describe`, but the user needs `publish`, which includes it.
 async fn check_permission(client: &Client, topic: &str) -> anyhow::Result<()> {
     match client.admin().test_access(None, &format!("publish:{topic}")).await {
         Ok(verdict) if !verdict.is_allowed => {

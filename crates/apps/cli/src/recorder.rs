@@ -12,7 +12,8 @@ pub(crate) fn install() -> anyhow::Result<PrometheusHandle> {
     Ok(PrometheusBuilder::new().set_buckets(&BUCKETS_SECONDS)?.install_recorder()?)
 }
 
-/// Without this, histograms keep their samples until a scrape.
+/// Periodically drains the samples of histograms. Otherwise they would accumulate in memory until
+/// the metrics are scraped.
 pub(crate) async fn upkeep(handle: &PrometheusHandle) -> Infallible {
     loop {
         tokio::time::sleep(UPKEEP_INTERVAL).await;

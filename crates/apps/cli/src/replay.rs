@@ -47,7 +47,8 @@ async fn copy(
     let client = connect::on_cluster_time(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
     crate::transaction::note_hidden_records(&client, &args.range.topic).await;
-    // A relative start has moved since the first run, and may now be beyond the token.
+    // With `--resume`, ignore `--from`. A relative time such as `@-1h` has advanced since the first
+    // run, and could skip records after the resume token.
     extent.narrow(if args.resume.is_some() { Start::Earliest } else { from }, until).await?;
     if let Some(token) = &args.resume {
         extent.start_at(token)?;

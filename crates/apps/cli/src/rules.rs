@@ -74,7 +74,8 @@ async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Inf
             std::future::pending().await
         };
 
-        // An unavailable cluster must not delay the next change.
+        // Keep watching the file while a change is applied. Applying can wait for an unavailable
+        // cluster, and must not delay the next change.
         content = tokio::select! {
             next = wait_for_change(path, &content) => next,
             never = apply => never,

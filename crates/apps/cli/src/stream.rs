@@ -78,7 +78,8 @@ async fn read(
         }
     };
 
-    // Stop at the head of the first page, because writers may be faster than this command.
+    // Stop at the revision that the stream had when the first page was read. Otherwise fast writers
+    // could keep this command from ending.
     let head = page.head;
     ensure!(head > 0, Failure::with_code(NOT_FOUND, format!("{store} has no stream {stream:?}")));
     if page.events.is_empty() {

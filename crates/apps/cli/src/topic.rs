@@ -197,7 +197,8 @@ async fn alter(
     describe(global, admin, admin.alter_topic(change).await?).await
 }
 
-/// Small batches stay uncompressed, so a consumer that lacks the codec can pass a short test.
+/// Warns that some Kafka consumers lack the topic's codec. Small batches stay uncompressed, so a
+/// test with small events would not reveal that.
 fn warn_of_codec(compression: Option<&String>) {
     if let Some(codec @ ("lz4" | "zstd")) = compression.map(|value| value.trim()) {
         output::note(&format!(

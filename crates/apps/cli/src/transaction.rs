@@ -29,7 +29,8 @@ pub fn run(global: &Global, verb: TransactionVerb) -> anyhow::Result<()> {
                               Flink job does not write again";
                 confirm(&id, yes, effect)?;
                 match admin.abort_transaction(&id).await {
-                    // Elsewhere, this code does not mean that a named object is missing.
+                    // Set the exit code here: for other commands, `UnknownProducer` does not mean
+                    // that an object that the user named is missing.
                     Err(error) if error.code() == Some(ErrorCode::UnknownProducer) => {
                         let text = format!(
                             "there is no transactional id {id:?}: see `quipu transaction list`"
@@ -85,7 +86,8 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
 /// [`note_delays`], it needs no permission on the transaction. A failed lookup only omits the note.
 pub(crate) async fn note_hidden_records(client: &Client, topic: &str) {
-    // These are read first, so that a later append is not mistaken for a hidden record.
+    // Read the high watermarks before the readable ends. In the other order, a record that is
+    // appended in between would count as hidden.
     let Ok(watermarks) = high_watermarks(&client.admin(), topic).await else { return };
     let reader = client.reader(topic).from(Start::Latest);
     let Ok(ends) = reader.find_starts().await else { return };

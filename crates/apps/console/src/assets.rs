@@ -37,7 +37,8 @@ pub(crate) fn respond(path: &str) -> Response {
         return StatusCode::NOT_FOUND.into_response();
     };
 
-    // During an upgrade, the page may have come from a node with another release.
+    // During an upgrade, a page from a node with another release may request that release's folder.
+    // Serve our file, but do not let the browser cache it under that path.
     let cache = if folder == *FOLDER { "max-age=31536000, immutable" } else { "no-store" };
     ([(CONTENT_TYPE, media_type), (CACHE_CONTROL, cache)], bytes).into_response()
 }

@@ -21,7 +21,8 @@ use crate::viewer::{Page, Refresh, Reply, Viewer};
 
 /// What a submitted form leads to.
 enum Outcome {
-    /// What would happen, and the button that names the effect. Without one, nothing can be done.
+    /// A description of what would happen, and the label of the button that confirms it. Without a
+    /// label there is no button, because the change cannot be made.
     Preview(Markup, Option<String>),
     /// Work in progress. The script submits the form again with this step.
     Working(Markup, &'static str),
@@ -52,7 +53,8 @@ impl<'v> Change<'v> {
         Self { is_destructive: true, ..self }
     }
 
-    /// `act` gets whether the viewer has confirmed the preview, which only a POST can do.
+    /// Serves one step of the change. The argument of `act` is true if the viewer has confirmed the
+    /// preview, which only a POST can do. Otherwise `act` must only preview.
     async fn run(self, act: impl AsyncFnOnce(bool) -> Result<Outcome>) -> Result<Reply> {
         let step = self.viewer.text("step");
         let is_submitted = self.fields.is_none() || ["preview", "apply"].contains(&step.as_str());
@@ -144,7 +146,8 @@ fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
 }
 
 fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Markup {
-    // A browser drops the first line break of the element.
+    // A browser drops a line break directly after `<textarea>`. Add one, so that a leading line
+    // break of `value` survives.
     html! {
         label {
             (label)

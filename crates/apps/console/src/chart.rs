@@ -7,7 +7,7 @@ use crate::shown;
 
 /// The height of a drawing in its own units. The style sheet stretches it.
 const HEIGHT: f64 = 100.0;
-/// The newest points of a history are drawn even if they are unknown.
+/// Minimum number of points of a history that are drawn, even if their values are unknown.
 const POINTS_MIN: usize = 4;
 
 /// The history of a figure and its current value, in the space of a word. The scale reaches at least
@@ -21,7 +21,7 @@ pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Ma
     }
 }
 
-/// The same with axes. `unit` formats a value.
+/// Draws the history of a figure as [`trend`] does, but with axes. `unit` formats a value.
 pub(crate) fn chart(
     title: &str,
     history: &[Option<f64>],
@@ -67,7 +67,8 @@ pub(crate) fn chart(
     }
 }
 
-/// The history is shorter on a node that has just started, so that its line fills the space.
+/// The values to draw: `history`, followed by `now`. Leading unknown points are dropped, so that
+/// the line fills the chart even on a node that has just started.
 fn values(history: &[Option<f64>], now: Option<f64>) -> Vec<Option<f64>> {
     let unknown_count =
         history.iter().take(POINTS - POINTS_MIN).take_while(|it| it.is_none()).count();
@@ -94,7 +95,7 @@ fn line(values: &[Option<f64>], scale_max: f64) -> Markup {
             .map(|(value, x)| format!("{x},{:.1} ", HEIGHT * (1.0 - value / scale_max)))
             .collect();
         if !run.is_empty() {
-            // The last step draws a single point as a dot.
+            // `h0.001` appends a tiny segment, so that a run of one point is visible as a dot.
             stroke += &format!("M{points}h0.001");
             area += &format!("M{start_x},{HEIGHT} {points}V{HEIGHT}z");
         }

@@ -29,8 +29,8 @@ const SECTIONS: [(&str, &str, &str); 10] = [
 const LINKS: [&str; 6] = ["href", "src", "action", "data-src", "data-next", "data-url"];
 
 impl Console {
-    /// Adds the path of the public URL to every link. Text cannot look like one, because its quotes
-    /// are escaped.
+    /// Builds an HTML response, and prefixes every link with the path of the public URL. Searching
+    /// for text such as `href="/` cannot match user data, whose quotes are escaped.
     pub(crate) fn html(&self, status: StatusCode, markup: Markup) -> Response {
         let mut text = markup.into_string();
         if !self.url.path.is_empty() {
@@ -102,12 +102,13 @@ fn lacks_roles(identity: &Identity) -> bool {
         && identity.scopes.is_empty()
 }
 
-/// Without this notice, the cluster would look empty.
+/// A notice for a viewer without roles, to whom the cluster would otherwise look empty.
 async fn missing_roles_notice(viewer: &Viewer) -> Markup {
     if !lacks_roles(&viewer.session.identity) {
         return html! {};
     }
-    // The session's identity may be older than a role. After an error, only the notice is missing.
+    // The session caches its identity, and a role may have been granted since, so query it again.
+    // An error only omits the notice.
     let Ok(identity) = viewer.admin.who_am_i().await else { return html! {} };
 
     html! {

@@ -13,7 +13,7 @@ use crate::viewer::Viewer;
 
 /// The number of open dead letters that a page or a change covers.
 pub(crate) const LETTERS_MAX: usize = 1_000;
-/// A page or a change also ends after this many bytes of dead letters.
+/// Maximum total size of the dead letters that one page or one change reads.
 const BYTES_MAX: usize = 64 << 20;
 
 pub(crate) struct Letters {

@@ -21,7 +21,8 @@ struct Cookie {
 
 const SESSION: Cookie = Cookie { purpose: "session", lifetime_seconds: 12 * 3_600 };
 const ATTEMPT: Cookie = Cookie { purpose: "login", lifetime_seconds: 600 };
-/// A longer return path would not fit into a cookie.
+/// Maximum length of the path to which the browser returns after a login. A longer path would not
+/// fit into a cookie.
 const RETURN_BYTES_MAX: usize = 2_500;
 
 fn is_secure(console: &Console, exchange: &Exchange) -> bool {
@@ -108,7 +109,8 @@ pub(crate) fn required(console: &Console, exchange: &Exchange, problem: &Problem
     let response =
         (StatusCode::UNAUTHORIZED, form(console, exchange, &next, problem)).into_response();
 
-    // Without its cookie, the browser is anonymous again. Otherwise the next login replaces it.
+    // If logins are optional, delete the rejected cookie, so that the browser can continue
+    // anonymously. If they are required, the next login replaces the cookie.
     if exchange.logins == Logins::Optional {
         delete_cookie(console, exchange, SESSION, response)
     } else {
@@ -179,7 +181,8 @@ pub(crate) async fn with_token(
     })
 }
 
-/// A browser token cannot be exchanged again, and is used as it is.
+/// Exchanges `token` for a browser token. If it already is one, the node rejects the exchange, and
+/// `token` is returned unchanged.
 async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
     let problem = match exchange.browser_token(token).await {
         Err(problem) if problem.code == ErrorCode::InvalidAccess => problem,

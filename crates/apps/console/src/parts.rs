@@ -24,7 +24,7 @@ macro_rules! row {
 }
 pub(crate) use row;
 
-/// A state has a shape, a word and a colour.
+/// How good or bad a state is. The tone selects its icon and its colour.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tone {
     Good,

@@ -54,7 +54,7 @@ const PAGES: &[(&str, Handler)] = &[
     ("/map", |it| Box::pin(pages::map::page(it))),
 ];
 
-/// GET shows the form or the preview, and POST submits it.
+/// The routes of changes. GET shows the form or the preview, and POST submits it.
 const CHANGES: &[(&str, Handler)] = &[
     ("/create-topic", |it| Box::pin(changes::topics::create(it))),
     ("/topics/{topic}/alter", |it| Box::pin(changes::topics::alter(it))),
@@ -141,7 +141,8 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
                 admin: job_session.client.admin(),
                 session: job_session,
                 path: exchange.path.clone(),
-                // `handle` sets it. The page for an unknown path needs a viewer too.
+                // `handle` sets the name once it has found the route. The viewer is built before
+                // that, because the page for an unknown path needs one too.
                 name: String::new(),
                 query,
                 is_post,

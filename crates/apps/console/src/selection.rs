@@ -14,7 +14,7 @@ use crate::viewer::Viewer;
 /// The parameters of a selection.
 pub(crate) const PARAMETERS: [&str; 4] = ["from", "until", "partitions", "q"];
 
-/// Such as `fees/3@17`.
+/// The topic, partition and offset of a record, written as `fees/3@17`.
 pub(crate) struct Position {
     pub(crate) topic: String,
     pub(crate) partition: u32,

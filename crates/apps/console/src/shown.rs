@@ -7,7 +7,7 @@ use quipu_insight::{document, text};
 
 use crate::url::Url;
 
-/// Such as `1,204,000`.
+/// Formats a number with thousands separators: `1,204,000`.
 pub(crate) fn number(count: impl ToString) -> String {
     let mut digits = count.to_string();
     let mut group_end = digits.len();
@@ -18,7 +18,7 @@ pub(crate) fn number(count: impl ToString) -> String {
     digits
 }
 
-/// Such as `1,204 records`.
+/// Formats a number with its noun: `1,204 records`.
 pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
     text::counted(number(count), noun)
 }
@@ -51,13 +51,14 @@ pub(crate) fn age(ms: u64) -> String {
     }
 }
 
-/// The script shows it in the chosen zone, with its age on hover.
+/// Renders a timestamp. The page's script converts it to the viewer's chosen time zone, and shows
+/// its age on hover.
 pub(crate) fn time(at: TimestampMs) -> Markup {
     let text = document::time(at);
     html! { time datetime=(text) { (text) } }
 }
 
-/// A figure that is not known is never shown as 0.
+/// The placeholder for a figure that is not known, which must never be shown as 0.
 pub(crate) fn unknown() -> Markup {
     html! { span.muted data-tip="No node has reported this figure" { "unknown" } }
 }
@@ -69,7 +70,7 @@ pub(crate) fn or_unknown(value: Option<String>) -> Markup {
     }
 }
 
-/// A figure that was computed even if some of its parts are not known.
+/// Renders `value` if `is_known`, and otherwise the placeholder [`unknown`].
 pub(crate) fn if_known(is_known: bool, value: String) -> Markup {
     if is_known {
         html! { (value) }

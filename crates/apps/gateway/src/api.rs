@@ -37,7 +37,7 @@ use crate::session::Session;
 
 const OPENAPI: &str = include_str!("../openapi.yaml");
 
-/// The names of the parameters, and the function.
+/// The query parameters that a route accepts, and the function that serves it.
 type Handler = (&'static [&'static str], fn(Call) -> BoxFuture<'static, Result<Response>>);
 
 const ROUTES: &[Route<Handler>] = &[
@@ -173,13 +173,15 @@ pub(crate) async fn respond(
 }
 
 impl Call {
-    /// Reports a missing permission even if there is nothing to fetch yet. The leaders enforce it.
+    /// Fails if the caller lacks `permission`. The partition leaders enforce permissions; this
+    /// check only reports a missing one early, even if there is nothing to fetch yet.
     async fn require(&self, permission: &str) -> Result<()> {
         if self.session.may(permission).await {
             return Ok(());
         }
 
-        // The rule may be newer than the remembered verdict.
+        // `may` returns a cached result, and the permission may have been granted since. Query the
+        // node before rejecting the request.
         let verdict = self.session.client.admin().test_access(None, permission).await?;
         if verdict.is_allowed {
             return Ok(());

@@ -69,7 +69,7 @@ impl Gateway {
         });
     }
 
-    /// The same for `/v1` and the pages of `site`.
+    /// Like [`Self::serve_registry`], but serves `/v1` and the pages of `site`.
     pub fn serve_site(self, site: Site, port: Port, encryption: Encryption, tasks: &TaskGroup) {
         let sessions = Arc::new(session::Sessions::new(self.node.clone()));
         let service = Arc::new(site::Service {

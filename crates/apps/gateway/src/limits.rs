@@ -1,4 +1,7 @@
 //! The bounds of requests. `docs/reference/http.md` and `schema-registry.md` list them for users.
+//!
+//! A *session* is the cached client of one credential (`session.rs`). A *job* is the part of a
+//! request that reads or decodes much, and runs on a thread of its own (`share.rs`).
 
 use std::time::Duration;
 
@@ -8,7 +11,8 @@ pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
 /// Bodies up to this size need no reservation, so large bodies never block small ones.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 64 << 10;
-/// Memory for the larger bodies of all requests and responses of the registry.
+/// Memory budget of the schema registry for all request and response bodies above
+/// [`SMALL_BODY_BYTES_MAX`].
 pub(crate) const MEMORY_BYTES: usize = 32 << 20;
 /// Maximum size of a list of schemas, which leaves memory for two large requests.
 pub(crate) const LIST_BYTES_MAX: usize = MEMORY_BYTES - 2 * BODY_BYTES_MAX;
@@ -20,7 +24,8 @@ pub(crate) const HEAD_WAIT: Duration = Duration::from_secs(30);
 pub(crate) const BODY_WAIT: Duration = Duration::from_secs(30);
 /// Timeout of a call to the cluster, including retries.
 pub(crate) const CALL_WAIT: Duration = Duration::from_secs(25);
-/// The same on the HTTP port for all calls except publishing. It covers an election.
+/// Timeout of the HTTP port's calls to the cluster, except for publishing, which has [`CALL_WAIT`].
+/// It is long enough for a leader election.
 pub(crate) const CLUSTER_WAIT: Duration = Duration::from_secs(10);
 /// How long the requests in progress may take when the node stops.
 pub(crate) const STOP_WAIT: Duration = Duration::from_secs(2);
@@ -29,51 +34,72 @@ pub(crate) const STOP_WAIT: Duration = Duration::from_secs(2);
 pub(crate) const RECORDS_MAX: usize = 1_000;
 /// The number of records in a response if the request has no `limit`.
 pub(crate) const RECORDS_DEFAULT: usize = 100;
-/// Maximum size of the events between two ids of a stream, which a reconnect may repeat.
+/// Maximum size of one write to a stream of server-sent events. Only the last event of a write has
+/// an `id` to resume from, so a client that reconnects may receive this much again.
 pub(crate) const WRITE_BYTES_MAX: usize = 256 << 10;
-/// The records that one request locks. Their documents are larger.
+/// Maximum total size of the queue records that one request locks. The response is larger, because
+/// it has the records as JSON.
 pub(crate) const RECEIVE_BYTES_MAX: u32 = 2 << 20;
-/// The dead letters that one request writes concurrently, each with a job of its principal.
+/// Maximum number of dead letters that one request writes concurrently. Each occupies one job of
+/// the caller's principal.
 pub(crate) const DEAD_LETTERS_MAX: usize = 8;
-/// A body with an input, an output or a signal of 64 KiB, each byte of which may be escaped.
+/// Maximum size of a request body with the input of a flow, the output of a task, or a signal. It
+/// fits a value of 64 KiB even if JSON escapes every byte.
 pub(crate) const FLOW_BODY_BYTES_MAX: usize = 512 << 10;
-/// The tasks that one request locks. Their locks are not renewed until it responds.
+/// Maximum number of flow tasks that one request locks. Nothing renews their locks while the
+/// response is prepared, so that must not take long.
 pub(crate) const TASKS_MAX: usize = 64;
-/// The histories that such a request has in memory.
+/// Maximum number of flow instances whose histories one request for tasks loads concurrently. This
+/// bounds its memory.
 pub(crate) const INSTANCES_MAX: usize = 8;
-/// The flows whose definitions a session remembers between two sweeps.
+/// Maximum number of flows whose definitions a session caches. The cache is cleared every
+/// [`SWEEP_INTERVAL`].
 pub(crate) const FLOWS_MAX: usize = 32;
-/// These two stay below the idle timeouts of common proxies.
+/// How long a stream of server-sent events may be silent before a comment is sent. It is below the
+/// idle timeouts of common proxies.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// The longest `wait` that a request may ask for. It is below the idle timeouts of common proxies.
 pub(crate) const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// What the callers of the HTTP port may use concurrently.
 pub(crate) struct Resources {
-    /// Clients of the cluster, each with up to three connections per node.
+    /// Number of open sessions. Each is a client of the cluster, with up to three connections per
+    /// node.
     pub(crate) sessions: usize,
-    /// Pages and reads in progress, each with a thread and a few MiB.
+    /// Number of jobs in progress, such as console pages and reads. Each has a thread and a few
+    /// MiB.
     pub(crate) jobs: usize,
-    /// The jobs that compute.
+    /// Number of jobs that use a CPU at the same time. A job that waits for the cluster does not
+    /// count.
     pub(crate) cores: usize,
-    /// Large bodies. The document of the largest record has 48 MiB.
+    /// Memory for bodies above [`SMALL_BODY_BYTES_MAX`]. It must fit the largest record as JSON,
+    /// which has 48 MiB.
     pub(crate) bytes: usize,
 }
+/// The limits for all callers of the HTTP port together.
 pub(crate) const PORT: Resources =
     Resources { sessions: 200, jobs: 64, cores: 2, bytes: 256 << 20 };
+/// The limits for one principal, so that it cannot use up [`PORT`] alone.
 pub(crate) const PRINCIPAL: Resources =
     Resources { sessions: 10, jobs: 16, cores: 1, bytes: 64 << 20 };
-/// The requests of a session that wait for events. They fit into one connection to each node.
+/// Maximum number of requests of one session that wait for events concurrently. This many calls fit
+/// into one connection to each node.
 pub(crate) const STREAMS_MAX: usize = 200;
-/// The addresses of one token that the audit log can distinguish.
+/// Maximum number of client addresses per token that get their own session, and so appear in the
+/// audit log. Further addresses share one session.
 pub(crate) const ADDRESSES_MAX: usize = 4;
-/// The logins of one address that are checked concurrently.
+/// Maximum number of logins from one client address that are checked concurrently.
 pub(crate) const LOGINS_MAX: usize = 4;
-/// The permissions that a session remembers between two sweeps.
+/// Maximum number of results of permission checks that a session caches. The cache is cleared every
+/// [`SWEEP_INTERVAL`].
 pub(crate) const VERDICTS_MAX: usize = 100;
+/// How often idle sessions are closed, and the caches of the other sessions are cleared.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a session stays open without a request.
 pub(crate) const IDLE_WAIT: Duration = Duration::from_secs(60);
 /// The buffer of a session's producer, which fits the largest record.
 pub(crate) const PRODUCER_BYTES: usize = 16 << 20;
-/// After partitions are added, two nodes may choose different ones for a key for this long.
+/// How often a session's client refreshes its metadata of topics. It is short because, after
+/// partitions are added, two gateways may send one key to different partitions until both have
+/// refreshed.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,8 @@ pub enum Logins {
     Required,
 }
 
-/// The accepted forms of the header. A browser repeats Basic by itself, also for another site's page.
+/// The accepted schemes of the header `Authorization`. Basic is a risk where browsers are served:
+/// they resend its credentials automatically, even with a request from another site's page.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schemes {
     Bearer,

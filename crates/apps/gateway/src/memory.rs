@@ -66,8 +66,9 @@ impl Memory {
         collected.map(Bytes::from_owner)
     }
 
-    /// Adds a chunk to a body, and reserves its memory. Only a request has a size limit, and
-    /// therefore a `remedy`.
+    /// Adds a chunk to a body, and reserves its memory. For a request, `remedy` is the advice in
+    /// the error for a body above [`BODY_BYTES_MAX`]. For a response it is `None`, and that limit
+    /// does not apply.
     pub(crate) fn append(
         &self,
         mut body: Reserved,

@@ -66,7 +66,9 @@ impl Service {
 
     async fn route(&self, peer: &Peer, request: Request) -> Result<Response, ApiError> {
         let (mut head, body) = request.into_parts();
-        // A web page has no token, and with TLS the browser compares its name with the certificate.
+        // Check `Host` against DNS rebinding, in which a web page's host name is made to resolve to
+        // this machine. Required logins already stop that attack, because the page has no token. So
+        // does TLS, because our certificate lacks the page's name.
         if !peer.is_encrypted && self.logins != Logins::Required {
             let host = head.headers.get(HOST).map(HeaderValue::as_bytes);
             self.hosts
@@ -108,8 +110,8 @@ impl Service {
     }
 }
 
-/// Browsers send `Origin` with every method except GET and HEAD, even if a page's own host name was
-/// made to resolve to this machine.
+/// Rejects changes that a web page requests. Browsers send `Origin` with every method except GET
+/// and HEAD, even if the page's own host name was made to resolve to this machine.
 fn check_origin(head: &Parts) -> Result<(), ApiError> {
     if matches!(head.method, Method::GET | Method::HEAD) || !head.headers.contains_key(ORIGIN) {
         return Ok(());

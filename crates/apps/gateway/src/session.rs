@@ -32,7 +32,8 @@ use crate::limits::{
 use crate::problem::{Problem, Result};
 use crate::share::Share;
 
-/// What one credential may use. Nothing that it fetches is shared with another.
+/// The client, the producer and the caches of one credential. Nothing that a session fetches is
+/// shared with another session.
 pub struct Session {
     pub client: Client,
     pub producer: Producer,
@@ -66,8 +67,8 @@ impl Session {
         }
     }
 
-    /// Whether the caller had a permission such as `publish:fees` a few seconds ago. It decides only
-    /// what a page offers.
+    /// Whether the caller has a permission such as `publish:fees`, according to a cache that may be
+    /// a few seconds old. The result is only advice: the nodes enforce permissions.
     pub async fn may(&self, permission: &str) -> bool {
         if self.identity.enforcement != Enforcement::Require {
             return true;
@@ -162,7 +163,8 @@ pub(crate) struct Sessions {
     transport: OnceCell<Arc<dyn Transport>>,
     pub(crate) share: Share,
     open: Mutex<HashMap<Key, Entry>>,
-    /// By principal. A share outlives its sessions while their jobs run.
+    /// The share of threads and memory of each principal, by its name. A share is kept after its
+    /// sessions have closed, for as long as their jobs run.
     shares: Mutex<HashMap<String, Share>>,
     logins: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
 }
@@ -204,8 +206,10 @@ impl Sessions {
         self.insert(key, client, identity)
     }
 
-    /// The streams of a client claim one address, so the first addresses of a token get a session
-    /// each. Its further addresses share one session that claims no address.
+    /// Finds the open session for a token and a client address.
+    ///
+    /// A session reports one address to the audit log, so each of a token's first [`ADDRESSES_MAX`]
+    /// addresses gets its own session. Further addresses share a session that reports none.
     fn find(&self, mut key: Key) -> Lookup {
         let mut open = self.open.lock();
         if !open.contains_key(&key) {

@@ -11,7 +11,9 @@ use crate::limits::{CALL_WAIT, PORT, PRINCIPAL, Resources};
 use crate::memory::Memory;
 use crate::problem::{Problem, Result};
 
-/// Each list has the principal's semaphore, followed by the port's. Clones share them.
+/// The limits on the jobs, cores and memory of one principal, or of the whole port. A principal's
+/// lists have its own semaphore and then the port's, and a job needs a permit from each. Clones use
+/// the same semaphores.
 #[derive(Clone, Default)]
 pub(crate) struct Share {
     jobs: Vec<Arc<Semaphore>>,

@@ -44,9 +44,9 @@ pub type Pages = Box<dyn Fn(Arc<Exchange>, Body) -> BoxFuture<'static, Response>
 /// The URL under which browsers reach the port. Both parts are empty if it is not configured.
 #[derive(Clone, Debug, Default)]
 pub struct PublicUrl {
-    /// Such as `https://ops.example.org`.
+    /// The scheme, host and port, such as `https://ops.example.org`.
     pub origin: String,
-    /// Such as `/quipu`.
+    /// The prefix of all paths, such as `/quipu`.
     pub path: String,
 }
 
@@ -118,7 +118,8 @@ impl Service {
                 .insert("access-control-expose-headers", HeaderValue::from_static("retry-after"));
         }
         if exchange.session.get().is_none() {
-            // The port soon closes a connection without a login, possibly during its next request.
+            // The port soon closes a connection that has not logged in, possibly in the middle of
+            // its next request. Tell the client not to reuse the connection.
             headers.insert("connection", HeaderValue::from_static("close"));
         }
         response
@@ -130,7 +131,8 @@ impl Service {
         body: Body,
         Target { is_api, is_listed }: Target,
     ) -> Result<Response> {
-        // A page whose name was made to resolve to this machine has no token.
+        // Check `Host` against DNS rebinding, in which a web page's host name is made to resolve to
+        // this machine. Required logins already stop that attack, because the page has no token.
         if exchange.logins != Logins::Required {
             let host = exchange.header("host").map(str::as_bytes);
             self.gateway.hosts.check(host, exchange.peer.address).map_err(|why| {
@@ -151,7 +153,8 @@ impl Service {
             (self.site.pages)(Arc::clone(exchange), body).await
         };
 
-        // A stream reserves memory for each write, and the result of a change must not be lost.
+        // Two kinds of responses reserve no memory here. A stream reserves it for each write. The
+        // result of a change must reach the caller even if the budget is exhausted.
         if !exchange.is_safe() || response.body().size_hint().exact().is_none() {
             return Ok(response);
         }
@@ -159,7 +162,8 @@ impl Service {
         Ok(Response::from_parts(head, exchange.memory().hold(body).await?.into()))
     }
 
-    /// Browsers send `Sec-Fetch-Site` only over TLS and to loopback addresses.
+    /// Whether a request comes from one of our own pages, or not from a page at all. Browsers send
+    /// `Sec-Fetch-Site` only over TLS and to loopback addresses, so `Origin` is the fallback.
     fn is_same_origin(&self, exchange: &Exchange) -> bool {
         if let Some(site) = exchange.header("sec-fetch-site") {
             return site == "same-origin";
@@ -173,7 +177,8 @@ impl Service {
     }
 }
 
-/// A proxy may or may not have removed the path of the public URL.
+/// Removes `prefix`, the path of the public URL, from `path`, unless a proxy has already removed
+/// it.
 fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
     let below_prefix = match path.strip_prefix(prefix) {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => rest,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Few enough for a linear search.
+/// Maximum number of entries. It is small, because a lookup searches them linearly.
 const ENTRIES_MAX: usize = 100;
 
 pub(crate) struct Cache<K, V> {
@@ -31,7 +31,7 @@ impl<K: PartialEq, V: Clone> Cache<K, V> {
         self.younger_than(self.lifetime, key)
     }
 
-    /// Also returns an entry that has expired.
+    /// Returns the value of `key`, even if its entry has expired.
     pub(crate) fn last_known(&self, key: &K) -> Option<V> {
         self.younger_than(Duration::MAX, key)
     }
@@ -48,7 +48,8 @@ impl<K: PartialEq, V: Clone> Cache<K, V> {
         self.insert(key, value, 0);
     }
 
-    /// An entry that exceeds the limit on bytes replaces all others.
+    /// Inserts an entry that counts as `bytes`. If it alone exceeds the cache's size limit, it
+    /// replaces all other entries.
     pub(crate) fn insert(&self, key: K, value: V, bytes: usize) {
         let mut entries = self.entries.lock();
         entries.retain(|entry| entry.key != key);

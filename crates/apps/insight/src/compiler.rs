@@ -20,7 +20,7 @@ const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The estimated memory for each byte of a schema's text. The libraries do not report it.
 const MEMORY_PER_BYTE: usize = 16;
 
-/// The threads that compile, in the whole process.
+/// Limits the number of threads that compile schemas concurrently, in the whole process.
 static THREADS: Semaphore = Semaphore::const_new(2);
 
 pub(crate) struct Compiled {

@@ -26,7 +26,8 @@ pub(crate) enum Content<'r> {
 }
 
 impl<'r> Content<'r> {
-    /// An object that looks like [`Content::Bytes`] is rendered as text.
+    /// Chooses the JSON form of `bytes`. An object whose only field is `hex` is rendered as a
+    /// string, because a reader would otherwise take it for [`Content::Bytes`].
     pub(crate) fn of(bytes: &'r [u8]) -> Self {
         if let Some(json) = structured(bytes)
             && only_hex(&json).is_none()
@@ -61,8 +62,8 @@ impl<'r> Content<'r> {
     }
 }
 
-/// JSON as a part of a document, unless its depth or a number is beyond the limits of common
-/// parsers, which would then reject a whole page of documents.
+/// Prepares `json` for embedding in a document. Returns `None` if its depth or one of its numbers
+/// exceeds the limits of common parsers, which would then reject a whole page of documents.
 pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
     const DEPTH_MAX: usize = 120;
     const DIGITS_MAX: usize = 308;

@@ -15,8 +15,10 @@ use crate::content::{hex, structured};
 use crate::named::Named;
 use crate::subjects::Subjects;
 
-/// The limits of one [`Decoder::resolve`]. Arbitrary bytes can look like any number of schema ids.
+/// Maximum number of schemas that one [`Decoder::resolve`] looks up. Binary values can look as if
+/// they started with a schema id, so every record could name a different one.
 const SCHEMAS_MAX: usize = 100;
+/// Estimated memory of schemas above which one [`Decoder::resolve`] loads no more of them.
 const SCHEMA_BYTES_MAX: usize = 64 << 20;
 const RESOLVE_WAIT: Duration = Duration::from_secs(5);
 /// How long a failed lookup is not repeated.

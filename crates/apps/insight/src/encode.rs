@@ -118,7 +118,8 @@ impl Encoder {
         }
 
         let encoded = match schema.format {
-            // Such a value may be stored as it is, so it must be JSON.
+            // Do not retry the value as a quoted string. With a JSON Schema, the original bytes may
+            // be stored unchanged (see below), so they must be valid JSON themselves.
             SchemaFormat::Json => framed(schema, "value", value)?,
             SchemaFormat::Avro | SchemaFormat::Protobuf => {
                 framed_or_quoted(schema, "value", value)?
@@ -132,7 +133,8 @@ impl Encoder {
         headers.retain(|it| it.key() != VALUE_HEADER);
 
         let content_type = match schema.format {
-            // These readers may expect plain JSON, which a prefix would break.
+            // Readers of `CloudEvents`, or of a topic without validation, may expect plain JSON. A
+            // prefix would break them, so put the schema id into a header.
             SchemaFormat::Json if is_cloud_event || !self.is_validated => {
                 let id = wire::prefix(schema.id).to_vec();
                 headers.push(RecordHeader::new(VALUE_HEADER, Some(id.into())));

@@ -10,7 +10,8 @@ use quipu_worker::REDRIVE_ORIGIN;
 use crate::decode::{Decoded, Form, Resolved};
 use crate::json::{DEPTH_MAX, Json};
 
-/// Each term reads a record once, so these two bound the cost of a record.
+/// Maximum number of terms in a filter. Each term reads a record once, so this and `TERM_BYTES_MAX`
+/// bound the cost of filtering a record.
 pub const TERMS_MAX: usize = 16;
 const TERM_BYTES_MAX: usize = 1_024;
 
@@ -88,7 +89,8 @@ impl<'r> Content<'r> {
         let mut has_type = types.is_empty();
         self.at("type", &mut |found, _| has_type |= types.iter().any(|it| it == found));
 
-        // The original of such a copy is in the same topic, and matches already.
+        // Skip an event that was redriven into its own topic. Its original matches too, and the
+        // event must be selected only once.
         let is_redriven_copy =
             record.header_text(REDRIVE_ORIGIN).map(origin_topic) == Some(&*record.topic);
         has_type && tenant.is_none_or(|tenant| self.has_tenant(tenant)) && !is_redriven_copy
@@ -180,7 +182,9 @@ impl Filter {
             Term::Condition { path, order, is_negated, value } => {
                 let mut holds = false;
                 content.at(path, &mut |found, kind| {
-                    // The strings `007` and `7` are different ids, but a decimal is often a string.
+                    // Test strings for equality as text, because `007` and `7` are different ids.
+                    // `<` and `>` still compare them as numbers, because decimals are often stored
+                    // as strings.
                     let is_exact = kind == TextKind::String && order.is_eq();
                     holds |= if is_exact {
                         found == value

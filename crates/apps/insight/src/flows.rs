@@ -27,7 +27,8 @@ impl Status {
         let is_known =
             !queues.is_empty() && queues.iter().all(|queue| queue.unavailable.is_empty());
         let tasks = if is_known {
-            // A backlog also counts the records of other actions.
+            // Exclude the backlog. All queues of a flow read one topic, so a queue's backlog also
+            // counts the records of other actions.
             Some(queues.iter().map(|queue| queue.total.unsettled - queue.total.backlog).sum())
         } else {
             None
@@ -109,7 +110,7 @@ pub fn waiting_step<'i>(instance: &'i Instance, wait: &'i Wait) -> Option<&'i st
     step.as_deref()
 }
 
-/// Completes the sentence "this …".
+/// What a verb does to an instance, worded to follow "this" in a confirmation.
 pub const fn effect(verb: &Verb) -> &'static str {
     match verb {
         Verb::Signal { .. } => {

@@ -113,7 +113,7 @@ pub fn explain_lag(group: &GroupDescription, partition: &GroupPartition) -> Opti
     })
 }
 
-/// Such as `fees/3`.
+/// Formats a topic and a partition as `fees/3`.
 pub fn name(partition: &GroupPartition) -> String {
     format!("{}/{}", partition.topic, partition.partition)
 }

@@ -17,7 +17,7 @@ use crate::document;
 use crate::groups::positions;
 use crate::text::{counted, duration};
 
-/// Completes the sentence "this …".
+/// What a reset does to a queue, worded to follow "this" in a confirmation.
 pub const RESET_EFFECT: &str = "skips all records before the new start, including delayed ones, and \
     delivers all later records, including those that were acked or cancelled";
 /// The length of [`Status::oldest`].
@@ -46,14 +46,14 @@ pub struct Partition {
     pub cursor: u64,
     #[serde(flatten)]
     pub figures: Figures,
-    /// Empty in a list of queues.
+    /// The oldest unsettled records. They are filled in only when a single queue is described.
     pub oldest: Vec<Entry>,
 }
 
 /// The figures of [`QueuePartition`], for one partition or several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Figures {
-    /// The sum of the next six.
+    /// The sum of `backlog`, `ready`, `locked`, `delayed`, `retrying` and `blocked`.
     pub unsettled: u64,
     pub backlog: u64,
     pub ready: u64,
@@ -100,7 +100,8 @@ pub struct Move {
     pub unsettled_after: u64,
 }
 
-/// The most urgent comes first.
+/// The state of a queue. The variants must be ordered from the most urgent to the least, because
+/// [`State::urgency`] and the state of a flow compare them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
@@ -110,7 +111,7 @@ pub enum State {
     Stuck,
     Behind,
     Unknown,
-    /// This is normal for as long as a transaction takes.
+    /// Records wait behind an open transaction, which is normal for as long as a transaction takes.
     AwaitsTransaction,
     KeepingUp,
     #[default]
@@ -248,7 +249,8 @@ impl Figures {
 }
 
 impl State {
-    /// A key for sorting, by which healthy queues do not change places with every refresh.
+    /// A sort key that puts urgent states first. All healthy states get the same key, so that
+    /// healthy queues do not change places with every refresh.
     pub fn urgency(self) -> Self {
         self.min(Self::AwaitsTransaction)
     }
@@ -335,7 +337,8 @@ impl Status {
         to: Start,
         note: impl FnMut(&str),
     ) -> Result<Vec<Move>> {
-        // The client may have cached fewer partitions, and a missing one would start at its first record.
+        // Refresh the client's cached metadata, which may lack recently added partitions. A
+        // partition that the reset omits would start at its first record.
         quipu_client::framework::current_topic(client, &self.topic).await?;
         let ends = leaders::high_watermarks(&client.admin(), &self.topic).await?;
         let starts = positions(client, &self.topic, to, note).await?;
@@ -362,7 +365,7 @@ impl Status {
         Some(format!("no leader has reported {partitions}, so the figures are incomplete"))
     }
 
-    /// Such as `12 unsettled records`.
+    /// The number of unsettled records as text, such as `12 unsettled records`.
     pub fn unsettled(&self) -> String {
         let bound = if self.unavailable.is_empty() { "" } else { "at least " };
         format!("{bound}{}", counted(self.total.unsettled, "unsettled record"))

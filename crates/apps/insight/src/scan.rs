@@ -13,8 +13,9 @@ use crate::decode::Decoder;
 use crate::extent::{Extent, READ_BYTES_MAX, size};
 use crate::filter::{Content, Filter};
 
-/// A step ends after this time or these bytes, once it has read every partition.
+/// Time after which a step ends, provided that it has read from every partition.
 pub const STEP_TIME: Duration = Duration::from_secs(1);
+/// Bytes read after which a step ends, provided that it has read from every partition.
 const STEP_BYTES: usize = 32 << 20;
 
 /// The result of a step.
@@ -114,7 +115,8 @@ pub async fn newest<R>(
                     Match { offset: record.offset, time: record.timestamp, row: row(&content) };
                 tail.matches.insert(0, oldest);
             }
-            // A small record may take long to decode.
+            // Check the time after each record. The limit on bytes does not bound it, because even
+            // a small record may take long to decode.
             if tail.matches.len() == wanted_count || started_at.elapsed() >= 2 * STEP_TIME {
                 tail.low_offset = record.offset;
                 break;

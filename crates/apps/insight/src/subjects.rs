@@ -13,8 +13,8 @@ use crate::named::text;
 
 /// How long a new version or a changed setting may go unnoticed.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(5);
-/// How long a publisher waits for the registry if the topic does not validate. Such a topic accepts
-/// events while the metadata group has no leader.
+/// How long a publisher waits for the registry if the topic does not validate its events. The wait
+/// is short, because that topic accepts events even while the metadata group has no leader.
 pub const OPTIONAL_WAIT: Duration = Duration::from_secs(3);
 
 /// Why an event cannot be encoded. Nothing was published.
@@ -42,7 +42,8 @@ pub enum EncodeError {
 #[derive(Clone, Default)]
 pub(crate) struct Choice {
     pub(crate) key: Option<u32>,
-    /// The error applies only to values that name no schema themselves.
+    /// The id of the schema for values, if there is one. An error is kept until a value is encoded,
+    /// because it does not apply to a value that names its own schema.
     pub(crate) value: Option<Result<u32, EncodeError>>,
     pub(crate) is_validated: bool,
     /// The registry did not respond, so the topic may have a schema after all.
@@ -135,7 +136,8 @@ impl Subjects {
         }
         let AllowedSubjects { of_type, of_topic } = self.allowed_subjects(kind).await?;
         if !is_validated {
-            // A type's subject alone does not show that the topic's readers expect a schema.
+            // Without validation, encode only if the topic has a subject of its own. A subject for
+            // the event type alone does not show that this topic's readers expect encoded values.
             let Some(of_topic) = of_topic else { return Ok(None) };
             let Some(topic_schema) = self.visible_schema(&of_topic).await? else { return Ok(None) };
             let Some(of_type) = of_type else { return Ok(Some(topic_schema)) };
@@ -148,7 +150,8 @@ impl Subjects {
             if let Some(id) = self.visible_schema(subject).await? {
                 return Ok(Some(id));
             }
-            // The subject is missing or hidden. The error of a read shows which.
+            // The subject either does not exist or is hidden from the caller. Read it to find out:
+            // a missing subject is skipped, and a denial is reported.
             match self.client.schemas().version(subject, VersionAt::Latest).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => {}
                 latest => return Ok(Some(latest?.schema.id)),

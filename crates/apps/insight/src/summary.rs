@@ -17,7 +17,8 @@ pub const NAMED_MAX: usize = SUMMARY_NAMES_MAX;
 /// How long a node may take to respond.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// [`POINTS`] values, oldest first, or none if the series was not requested. `None` is a gap.
+/// [`POINTS`] values, oldest first, in which `None` is an unknown value. The list is empty if the
+/// series was not requested.
 pub type Series = Vec<Option<f64>>;
 
 /// The topics and groups that a client may see.
@@ -43,7 +44,7 @@ pub struct TopicFigures {
     pub is_complete: bool,
     /// An upper bound for a compacted topic.
     pub records: u64,
-    /// The size of one copy.
+    /// The size of the topic, counting one replica of each partition.
     pub bytes: u64,
     /// Records written per second.
     pub rate: Option<f64>,
@@ -197,7 +198,7 @@ fn sum_group(group: GroupLoad, steps_ahead: usize) -> (String, GroupFigures) {
     (group.name, sum)
 }
 
-/// A sum with an unknown part is unknown.
+/// Adds `part` to `sum`. If either is unknown, the sum becomes unknown.
 fn add(sum: &mut Option<f64>, part: Option<f32>) {
     *sum = match (*sum, part) {
         (Some(sum), Some(part)) if part.is_finite() => Some(sum + f64::from(part)),

@@ -97,7 +97,8 @@ fn is_temporary(name: &str) -> bool {
     name.split_once('#').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
 }
 
-/// Another process may rename or delete a file at any time.
+/// Treats a missing file as success, because another process may rename or delete a file at any
+/// time.
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -33,7 +33,8 @@ pub enum ErrorKind {
 
 type Cause = dyn std::error::Error + 'static;
 
-/// A proxy may respond with a whole web page.
+/// Maximum length of the cause in an error message. The cause can quote a response, and a proxy may
+/// respond with a whole web page.
 const CAUSE_CHARS_MAX: usize = 300;
 const FULL: (ErrorKind, &str) = (ErrorKind::Full, "free some space there, or use another location");
 
@@ -55,11 +56,11 @@ impl Error {
         Self::new(ErrorKind::Invalid, "use", &format!("{url:?}"), why)
     }
 
-    /// Classifies an error of the library or of the operating system.
+    /// Classifies an error of `object_store` or of the operating system.
     pub(crate) fn of(action: &str, url: &str, error: &Cause) -> Self {
         let chain = || std::iter::successors(Some(error), |&cause| cause.source());
         let root_cause = chain().last().unwrap_or(error).to_string();
-        // The library exposes an S3 error code only as part of the response's body.
+        // `object_store` exposes an S3 error code only as part of the response's body.
         let code = element_text(&root_cause, "Code");
 
         let (kind, advice) = if chain().any(|cause| cause.is::<HttpError>()) {

@@ -11,9 +11,11 @@ use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig};
 
 use crate::{Error, ErrorKind};
 
-/// The library's 30 s would fail four concurrent uploads of 64 MiB below 70 Mbit/s.
+/// Timeout of one request to S3. The default of `object_store`, 30 s, would fail four concurrent
+/// uploads of 64 MiB on a link below 70 Mbit/s.
 const REQUEST_TIMEOUT: &str = "5m";
-/// The first request is small, and a user waits for it.
+/// Timeout of the request that checks a location when it is opened. It is short, because the
+/// request is small and a user waits for it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> {
@@ -24,7 +26,7 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
         let why = "a bucket's name has only letters, digits, `.`, `_` and `-`; set credentials \
                    with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and a server with \
                    AWS_ENDPOINT_URL";
-        // The location may contain a password.
+        // Do not quote the location, which may have the form `s3://KEY:SECRET@BUCKET`.
         return Err(Error::invalid("s3://…", why));
     }
 
@@ -53,7 +55,8 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
     if has_key {
         return Err(error);
     }
-    // Without a key, the library queries the cloud's metadata service, and reports only that.
+    // Without an access key, `object_store` queries the cloud's metadata service, and its error
+    // mentions only that service. Point out the likely cause.
     Err(error.with_advice(
         "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role; \
          AWS profiles (AWS_PROFILE, ~/.aws) are not read",
@@ -90,7 +93,8 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
     if url.starts_with("https://") {
         Ok(builder)
     } else if url.starts_with("http://") {
-        // As with the AWS command line, such an address is enough to select plain HTTP.
+        // As in the AWS command line, an `http://` endpoint allows plain HTTP without a further
+        // setting.
         Ok(builder.with_allow_http(true))
     } else {
         Err(format!("AWS_ENDPOINT_URL is {url:?}, but must start with https:// or http://"))

@@ -80,14 +80,16 @@ impl Database {
         let Some(("postgres" | "postgresql", rest)) = url.split_once("://") else {
             return Err(invalid("write postgres://USER@HOST:PORT/DATABASE"));
         };
-        // A part of the password would be taken for a name, which error messages quote.
+        // With an unescaped separator in the password, the rest of the password would be parsed as
+        // a host or database name, and would then appear in error messages.
         if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['@', '/', '?'])) {
             return Err(invalid("write @, / and ? in a name or password as %40, %2F and %3F"));
         }
 
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut parameters: Vec<&str> = query.split_terminator('&').collect();
-        // The driver knows neither the files nor the modes that verify.
+        // Remove the TLS parameters and apply them here. `tokio-postgres` supports neither
+        // certificate files nor the modes `verify-ca` and `verify-full`.
         let mode = take_parameter(&mut parameters, "sslmode");
         let ca = take_parameter(&mut parameters, "sslrootcert");
         let certificate = take_parameter(&mut parameters, "sslcert");
@@ -110,7 +112,8 @@ impl Database {
             config.application_name(crate::SERVICE);
         }
         if config.get_connect_timeout().is_none() {
-            // Leaves time for the URL's other hosts.
+            // This timeout applies to each host. Use only a part of the total, so that there is
+            // time to try the URL's other hosts.
             config.connect_timeout(timeout / 4);
         }
 
@@ -171,7 +174,8 @@ fn tls_mode(
         (Some("verify-full"), _) | (None, Some("system")) => {
             Ok((SslMode::Require, Verification::Full))
         }
-        // A public CA issues certificates to any applicant, so only the name identifies a server.
+        // Trusting the system's CAs requires `verify-full`. A public CA issues certificates to any
+        // applicant, so without a check of the host name any server would be accepted.
         (_, Some("system")) | (Some("verify-ca"), None) => {
             Err("set sslmode=verify-full, or sslrootcert to the file of a CA")
         }

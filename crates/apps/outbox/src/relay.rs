@@ -27,14 +27,17 @@ const POLL: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often a lasting problem is logged.
 const REMINDER: Duration = Duration::from_secs(30);
-/// How long an unavailable topic keeps the memory of its batch.
+/// The producer's delivery timeout. It bounds how long the batch of an unavailable topic occupies a
+/// part of [`TOTAL_BYTES`].
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the rows in flight may delay a stop.
 const STOP_WAIT: Duration = Duration::from_secs(5);
-/// How many of the newest numbers are scanned again, so that most late commits need no sweep.
+/// How many row numbers below the highest scanned one each scan reads again. A row can commit after
+/// rows with higher numbers, and would otherwise wait for the sweep to find it.
 const OVERLAP: i64 = 500;
-/// The sizes at which no more rows are loaded for one topic, and for all topics.
+/// Size of one topic's batch at which no more rows are added to it.
 const TOPIC_BYTES: usize = 4 << 20;
+/// Total size of the batches in flight at which no further batch is started.
 const TOTAL_BYTES: usize = 64 << 20;
 
 /// Relays rows until `stop` resolves. Dropping the future loses no row.
@@ -294,7 +297,8 @@ impl<'a> Relay<'a> {
         }
 
         if !outcome.stored.is_empty() {
-            // Newer rows are left to the scan, or busy keys could keep it from ever running.
+            // Queue the next row of each key only if a scan has already passed it. If newer rows
+            // were queued too, busy keys could keep the relay from ever scanning for other keys.
             for head in self.table.delete(&outcome.stored).await? {
                 if head.n <= self.newest_scanned {
                     self.heads.insert(head.n, head);

@@ -1,4 +1,5 @@
-//! Publishes rows as records, and decides which failures are a row's own.
+//! Publishes rows as records. A row whose content causes a failure is rejected; after any other
+//! failure, the row is retried.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -63,7 +64,10 @@ impl Outcome {
     }
 }
 
-/// Publishes rows of different keys, and waits for the result of each.
+/// Publishes rows, and waits for the result of each.
+///
+/// The caller must pass at most one row per key. The rows are sent concurrently and fail
+/// independently, so two rows of one key could be stored out of order.
 pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) -> Outcome {
     let mut outcome = Outcome::default();
     let mut deliveries = Vec::new();

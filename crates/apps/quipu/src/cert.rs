@@ -26,7 +26,8 @@ use serde::Serialize;
 use crate::config;
 
 const CA_VALIDITY: Duration = Duration::from_secs(3_650 * 86_400);
-/// Long, because an expired certificate is the most common cause of outages with TLS.
+/// How long an issued certificate is valid. The period is long, because an expired certificate is
+/// the most common cause of outages with TLS.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(1_825 * 86_400);
 const ADMIN: &str = "admin";
 /// The mode of a file with a private key.

@@ -141,7 +141,8 @@ fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
             );
             Err(Failure::with_code(CONFLICT, message))
         }
-        // Permission to read is enough for the check, even without permission to lock.
+        // Ignore other errors of the lock. A user with read-only access cannot take it, but can
+        // still examine the directory.
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -241,7 +242,8 @@ fn check_partitions(
         let expected = expected.remove(&path);
         let flushed_end = match expected {
             Some(progress) => Some(progress.high_watermark()),
-            // No checkpoint covers a record in this directory.
+            // The tables have no checkpoint for this partition, so none of its records is known to
+            // be flushed.
             None if are_checkpoints_known => Some(Offset::ZERO),
             None => None,
         };

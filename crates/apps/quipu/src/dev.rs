@@ -61,7 +61,8 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // terminal. The suggested commands must then name the context explicitly.
     let selects_other_cluster = global.servers.is_some() || global.context.is_some();
 
-    // Another development node keeps its context.
+    // If another running development node uses the context `dev`, choose another name instead of
+    // replacing it.
     let name = if context::is_in_use("dev") {
         format!("dev-{}", config.listeners.client.port())
     } else {

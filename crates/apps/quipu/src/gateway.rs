@@ -27,7 +27,8 @@ pub(crate) fn start_http(
     port: HttpPort,
     tasks: &TaskGroup,
 ) -> String {
-    // The timestamps and delays of published events must not depend on this machine's clock.
+    // Make the clients in this process use the cluster's time, so that the timestamps and delays of
+    // published events do not depend on this machine's clock.
     let clock = port.clock.clone();
     quipu_client::framework::set_wall(move || TimestampMs::new(clock.cluster_ms()));
 
@@ -116,7 +117,8 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
 
     let logins = match security.auth.enforcement {
         Enforcement::Off => Logins::Ignored,
-        // With the node's certificate, a request without a token would have the node's rights.
+        // Allow anonymous requests only if the gateway connects without the node's certificate.
+        // With it, a request without a token would get the node's rights.
         Enforcement::Accept if target.security.certificate.is_none() => Logins::Optional,
         Enforcement::Accept | Enforcement::Require => Logins::Required,
     };

@@ -65,7 +65,7 @@ fn up(
     };
 
     connect::block_on(removed::record(&layout))?;
-    // This comes first, so that no node is left running if the context cannot be saved.
+    // Save the context before the nodes start, so that none is left running if saving fails.
     context::remember(&layout.context_name(), layout.context())?;
     for node in layout.members().filter(|node| process::find(node).is_none()) {
         process::start(node)?;

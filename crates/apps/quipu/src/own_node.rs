@@ -50,7 +50,8 @@ pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
     let servers = match client {
         None => format!("quipu://{local}"),
         Some(_) if local.ip().is_loopback() => format!("quipus://{local}"),
-        // The certificate need not name the address of the listener.
+        // Use the advertised address, because the certificate may not cover the address that the
+        // listener is bound to.
         Some(_) => format!("quipus://{}", config.listeners.client_advertise),
     };
     Ok(Target { servers, security, cluster_id: None })
@@ -59,7 +60,8 @@ pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
 /// Whether a CA file names the issuer of a certificate chain. A port rejects the handshake of a client
 /// with any other certificate, even for calls that need no login.
 fn has_issued(ca: &Path, chain: &Path) -> bool {
-    // The client could not use an unreadable file either.
+    // An unreadable file counts as empty, so the result is false. A client could not log in with
+    // that file anyway.
     let cas = read_certificates(ca).unwrap_or_default();
     let chain = read_certificates(chain).unwrap_or_default();
     chain.iter().any(|link| cas.iter().any(|ca| ca.subject == link.issuer))

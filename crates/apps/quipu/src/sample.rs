@@ -38,7 +38,8 @@ const TOPICS: [&str; 7] = [
     "shop.emails.dlq",
 ];
 const STORES: [&str; 3] = ["shop.stock", "shop.stock.snapshots", "flow.checkout.events"];
-/// The limit is a size and not an age, so that a saga keeps its history while the node is stopped.
+/// The `retention-bytes` of the shop's topics. The limit is a size and not an age, so that a saga
+/// keeps its history while the node is stopped.
 const RETENTION_BYTES: &str = "2MiB";
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
@@ -89,7 +90,8 @@ async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
     try_join_all(services).await.map(drop)
 }
 
-/// A bus would create the topics itself, but without a limit.
+/// Creates the shop's topics and stores with [`RETENTION_BYTES`]. The bus would create them on
+/// first use, but without a size limit.
 async fn create_topics(bus: &Bus) -> Result<()> {
     let admin = bus.client().admin();
     for topic in TOPICS.map(NewTopic::new).into_iter().chain(STORES.map(NewTopic::store)) {

@@ -13,9 +13,10 @@ use crate::error::Cause;
 use crate::http::{self, Endpoint};
 use crate::source::{PAUSE_MIN, Source, event_id, next_batch};
 
-/// The errors in a response may quote the documents of its request.
+/// Maximum size of a bulk response. It is large, because its errors may quote the documents of the
+/// request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
-/// A longer `_id` fails the whole request.
+/// Maximum length of an `_id` in Elasticsearch. A longer one fails the whole bulk request.
 const ID_BYTES_MAX: usize = 512;
 /// Errors with status 400 that the index causes, and not the event. The last is the shard limit.
 const INDEX_ERRORS: [&str; 3] =

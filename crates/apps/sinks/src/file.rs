@@ -36,12 +36,13 @@ pub(crate) struct Files {
 
 struct Partition {
     folder: Folder,
-    /// All but the last are complete.
+    /// The files that are not written yet, oldest first. Only the last one still accepts records.
     pending: VecDeque<PendingFile>,
     blocked: Option<Blocked>,
 }
 
-/// The folder needs an operator. Its partition is paused, so that the others can continue.
+/// The state of a partition whose folder cannot be written until an operator repairs it. The
+/// partition is paused, so that the other partitions can continue.
 #[derive(Clone, Copy)]
 struct Blocked {
     since: Instant,
@@ -153,7 +154,8 @@ impl Files {
             .map(async |(name, partition)| {
                 let was_blocked = partition.blocked.is_some();
                 partition.write(source, &is_due).await?;
-                // These fail only for a partition that is no longer assigned.
+                // `pause` and `resume` fail only if the partition is no longer assigned, and then
+                // there is nothing to do.
                 if partition.blocked.is_some() {
                     _ = consumer.pause([name.clone()]);
                 } else if was_blocked {
@@ -178,7 +180,8 @@ impl Partition {
         is_due: &impl Fn(&PendingFile) -> bool,
     ) -> Result<()> {
         if let Some(Blocked { retry_at, .. }) = self.blocked {
-            // The next owner reads these records again.
+            // If the partition is moving to another member, drop its unwritten files. Their records
+            // are unacknowledged, so the next owner reads them again.
             self.pending
                 .retain(|file| file.handles.last().is_some_and(|handle| !handle.is_leaving()));
             if !self.pending.is_empty() && Instant::now() < retry_at {

@@ -44,7 +44,8 @@ impl Endpoint {
         if let Some(path) = ca {
             builder = builder.tls_certs_only(certificates(path)?);
         } else if url.scheme() == "http" {
-            // Otherwise the client cannot be built on a system that has no CAs.
+            // Plain HTTP needs no CAs. Do not load the system's, because building the client would
+            // fail on a system that has none.
             builder = builder.tls_certs_only([]);
         }
 

@@ -18,7 +18,8 @@ use crate::source::{Membership, PAUSE_MIN, Source, describe_metrics};
 use crate::topic::Copier;
 use crate::webhook::Webhook;
 
-/// Less than Kubernetes' grace period of 30 s.
+/// How long the sinks may take to finish after a request to stop. It is less than the 30 s after
+/// which Kubernetes kills the process.
 const STOP_WAIT: Duration = Duration::from_secs(25);
 const LEAVE_WAIT: Duration = Duration::from_secs(5);
 

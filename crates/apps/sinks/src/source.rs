@@ -28,9 +28,11 @@ const FAILURES: &str = "sink_failures_total";
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest that a group allows. Events stay unacknowledged during an outage of the target.
+/// How long an event may stay unacknowledged. This is the longest time that a group allows, because
+/// events stay unacknowledged throughout an outage of the target.
 const PROCESSING_TIMEOUT: Duration = Duration::from_secs(86_400);
-/// A batch ends at the first of these limits.
+/// Maximum number of events in a batch. A batch also ends at [`BATCH_BYTES`] or after
+/// [`BATCH_WAIT`].
 const BATCH_EVENTS: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_WAIT: Duration = Duration::from_millis(100);

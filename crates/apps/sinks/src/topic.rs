@@ -18,7 +18,8 @@ use crate::source::{PAUSE_MIN, Source, next_batch};
 const COPY_HEADER: &str = "quipu-copy";
 /// Headers that would make the readers of the target skip or misread a copy.
 const OMITTED_HEADERS: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
-/// A prime, so that a sample is independent of the keys' partitions.
+/// Number of buckets into which keys are hashed for sampling. It is a prime, so that a sample is
+/// independent of the keys' partitions.
 const BUCKETS: u32 = 1_000_003;
 
 pub(crate) struct Copier {
@@ -60,7 +61,8 @@ impl Copier {
     ) -> Result<(), Cause> {
         let target = self.client.clone();
         tokio::select! {
-            // Any other error would start the sink again, with the new cluster as its target.
+            // Check for a replaced target first. Copying fails in that case too, but its error
+            // would restart the sink, which would then accept the new cluster as its target.
             biased;
             error = framework::cluster_replaced(&target) => Err(Cause::TargetReplaced(error)),
             result = Box::pin(self.copy_all(source, consumer)) => Ok(result?),
@@ -81,7 +83,8 @@ impl Copier {
                 let Err(error) = self.copy(source, &mut pending).await else { break };
                 let why = format!("cannot copy to {}: {error}", self.target);
                 source.back_off(&mut pause, why).await?;
-                // The next owner of a partition may already have copied later events.
+                // Do not retry the events of partitions that are moving to another member. That
+                // member may already have copied later events, so our copies would be out of order.
                 pending.retain(|it| !it.handle.is_leaving());
             }
         }

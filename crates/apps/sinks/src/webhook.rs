@@ -32,7 +32,8 @@ pub(crate) struct Webhook {
     endpoint: Endpoint,
     keys: Vec<hmac::Key>,
     concurrency: usize,
-    /// By the position of each deferred event. The worker limits their number.
+    /// The last failure of each deferred event, by the event's position. The worker limits the
+    /// number of deferred events.
     deferrals: Mutex<HashMap<String, Deferral>>,
 }
 
@@ -94,7 +95,8 @@ impl Webhook {
                 source.record_failure(format!("{position}: {why}"));
                 let pause = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last.pause * 2));
                 let mut deferrals = self.deferrals.lock();
-                // An event whose partition has moved to another process does not return.
+                // Drop old entries. If an event's partition has moved to another process, the event
+                // is not retried here, and nothing else would remove its entry.
                 deferrals.retain(|_, deferral| deferral.failed_at.elapsed() < 4 * PAUSE_MAX);
                 deferrals.insert(position, Deferral { failed_at: Instant::now(), pause });
                 Err(Nack::defer(with_jitter(pause).max(retry_after).min(PAUSE_MAX), why))
@@ -120,7 +122,8 @@ impl Webhook {
 
         let status = response.status().as_u16();
         let retry_after = requested_pause(&response).unwrap_or_default();
-        // Also after a success, because a connection is reused only if the body was read.
+        // Read the body even after a success, because the connection is reused only if its body was
+        // read.
         let why = self.endpoint.describe_response(response).await;
         Ok(match status {
             200..300 => Outcome::Accepted,
@@ -144,7 +147,7 @@ fn parse_key(secret: &str) -> Option<hmac::Key> {
     Some(hmac::Key::new(hmac::HMAC_SHA256, &bytes))
 }
 
-/// There are several secrets, separated by spaces, while one is being replaced.
+/// Parses the signing keys. During a rotation, `secrets` has several, separated by spaces.
 fn keys(secrets: &str) -> Result<Vec<hmac::Key>, Cause> {
     let keys: Option<Vec<_>> = secrets.split_whitespace().map(parse_key).collect();
     keys.filter(|it| !it.is_empty()).ok_or_else(|| {

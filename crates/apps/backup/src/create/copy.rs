@@ -15,7 +15,8 @@ use crate::manifest::{Manifest, Object, Partition};
 use crate::reader::sha256;
 use crate::repository::{Folder, Repository};
 
-/// Each partition in progress has two objects in memory: one is read while the other is uploaded.
+/// Number of partitions that are copied concurrently. Each has two objects in memory: one is read
+/// while the other is uploaded.
 const CONCURRENT_PARTITIONS: usize = 4;
 const OBJECT_BYTES: usize = if cfg!(test) { 400 } else { 16 << 20 };
 const READ_BYTES: u32 = 1 << 20;
@@ -26,7 +27,8 @@ pub(super) struct Copier<'a> {
     pub(super) repository: &'a Repository,
     pub(super) observer: &'a dyn Observer,
     pub(super) run: String,
-    /// It names only uploaded objects, so it can be saved as the progress at any time.
+    /// The manifest under construction. An object is added only after its upload, so the manifest
+    /// can be saved as the progress file at any time.
     pub(super) manifest: Mutex<Manifest>,
     pub(super) uploaded: Mutex<Uploaded>,
 }
@@ -40,7 +42,7 @@ pub(super) struct Uploaded {
 }
 
 impl Copier<'_> {
-    /// Fills all holes of the manifest.
+    /// Copies all holes of the manifest. A hole is a range of retained offsets that no object has.
     pub(super) async fn fill(&self, view: &impl View) -> Result<()> {
         let mut partitions = Vec::new();
         let mut bytes_to_copy = 0;
@@ -53,7 +55,8 @@ impl Copier<'_> {
         }
         self.update_progress(|it| it.expected_bytes = it.bytes + bytes_to_copy);
 
-        // Compacted partitions are first, because an unfinished whole copy cannot be continued.
+        // Copy compacted partitions first. If a run is interrupted while it copies one of them from
+        // its start, the next run cannot continue that copy.
         partitions.sort_unstable();
         stream::iter(partitions)
             .map(|(_, topic, id)| self.fill_partition(view, topic, id))
@@ -145,7 +148,8 @@ async fn has_last_batch(view: &impl View, id: PartitionId, object: &Object) -> R
     Ok((header.leader_epoch, header.crc) == object.last_batch && header.end_offset() == object.end)
 }
 
-/// The header that a read of the batch's last offset returns. A read cuts an empty batch.
+/// The header that a node returns for a read at the last offset of `batch`. It can differ from the
+/// stored header, because a node cuts an empty batch to the requested offsets.
 fn last_header(batch: &ValidatedBatch) -> BatchHeader {
     let end = batch.header().end_offset();
     *batch.cut_to(Offset::new(end.get() - 1), end).as_ref().unwrap_or(batch).header()
@@ -156,7 +160,7 @@ struct Hole {
     id: PartitionId,
     range: Range<Offset>,
     log_start: Offset,
-    /// The rest of the last response.
+    /// The batches of the last read that are not in an object yet.
     buffered_batches: VecDeque<Bytes>,
 }
 
@@ -211,8 +215,8 @@ impl Hole {
         let batch = ValidatedBatch::parse(self.buffered_batches.pop_front().unwrap_or_default())
             .map_err(|error| invalid(error.to_string()))?;
 
-        // Only the first batch of a log may start earlier. Compaction joins empty batches, so an
-        // empty batch can reach into the neighbouring objects.
+        // Only the first batch of a log may begin before `start`. But compaction joins empty
+        // batches, so an empty batch can overlap the neighbouring objects. Cut it to this hole.
         let base_min = if start == self.log_start { Offset::ZERO } else { start };
         let batch = batch.cut_to(base_min, end).unwrap_or(batch);
         let base = batch.header().base_offset;

@@ -9,11 +9,13 @@ use super::source::Point;
 use crate::error::Observer;
 use crate::manifest::{ErasureId, Manifest, Partition};
 
-/// This many small objects at the end of a partition are copied again together, so that a quiet
-/// topic does not collect one for each backup.
+/// Number of objects below [`SMALL_BYTES`] at the end of a partition at which their offsets are
+/// copied again, into fewer objects. Otherwise a quiet topic would gain a small object with every
+/// backup.
 const SMALL_OBJECTS_MAX: usize = 16;
 const SMALL_BYTES: u64 = 2 << 20;
-/// Superseded records stay in the backups of a compacted partition until its next whole copy.
+/// Maximum time until a compacted partition is copied from its start again. Until then, its backups
+/// still have the records that compaction has removed from the cluster.
 const WHOLE_COPY_AGE_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Removes everything but the settings from the topics that match a pattern.
@@ -80,7 +82,8 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
         let tombstone_ms = topic.tombstone_ms.into_iter().chain(earlier.tombstone_ms).min();
         let partitions = topic.ids().zip(&mut topic.partitions).zip(earlier.partitions);
         for ((id, partition), earlier) in partitions {
-            // A log ends earlier than before if its disks were put back from a copy.
+            // A log's end moves backwards if the cluster's disks were replaced with an older copy.
+            // The earlier objects may then hold records that the log no longer has.
             if partition.end < earlier.end {
                 continue;
             }
@@ -117,7 +120,8 @@ fn may_miss_a_tombstone(partition: &Partition, tombstone_ms: u64, now: Timestamp
 fn discard_erased(partition: &mut Partition, id: PartitionId, erasure: &Erasure) {
     let log_start = partition.log_start;
     let range = erasure.range(id);
-    // The nodes cannot report records that retention had deleted.
+    // `range` covers only the erased records that the nodes still had. An object that starts below
+    // the log start may have further records of the erased keys, so discard it too.
     partition.discard(|object| {
         object.start < log_start
             || range.is_some_and(|(first, last)| first < object.end && object.start <= last)

@@ -20,7 +20,7 @@ use crate::manifest::{Manifest, Partition, Position, Schema, Topic, VERSION};
 
 /// The state of a cluster at one instant.
 pub(super) struct Point {
-    /// Without objects and erasures.
+    /// The manifest of this point. Its lists of objects and erasures are still empty.
     pub(super) manifest: Manifest,
     /// The erasures that the cluster remembers, oldest first.
     pub(super) erasures: Vec<Erasure>,
@@ -37,7 +37,7 @@ pub(super) trait Source {
 pub(super) trait View {
     /// The approximate size of a partition.
     fn bytes(&self, id: PartitionId) -> u64;
-    /// At least one batch, of which the first contains `from`.
+    /// Reads one or more consecutive batches. The first contains the offset `from`.
     async fn read(&self, id: PartitionId, from: Offset, bytes_max: u32) -> Result<Vec<Bytes>>;
     async fn renew(&self);
     async fn finish(&self) -> Result<()>;

@@ -16,11 +16,12 @@ use crate::error::{Error, Observer, Result};
 use crate::manifest::Partition;
 use crate::reader::PartitionReader;
 
-/// The size of a request, unless one batch is larger.
+/// Maximum size of the batches in one restore request. A larger batch is sent alone.
 const PIECE_BYTES: usize = 2 << 20;
-/// A partition holds only one object in memory, so it counts with at most this size.
+/// The most that one partition reserves of [`BUDGET_BYTES`]. However large a partition is, only one
+/// of its objects is in memory at a time.
 const LARGE_BYTES: u32 = 8 << 20;
-/// The total size of the partitions that are in progress.
+/// Memory budget of all partitions that are restored concurrently.
 const BUDGET_BYTES: usize = 4 * LARGE_BYTES as usize;
 
 pub(super) struct Transfer<'a> {
@@ -38,9 +39,11 @@ impl<'a> Transfer<'a> {
         Self { plan, observer, budget, done_bytes, total_bytes: plan.bytes() }
     }
 
-    /// `topic_ids` are the new ids of the plan's topics. Returns the gap that all partitions have.
+    /// Restores all partitions. `topic_ids` are the new ids of the plan's topics. Returns the
+    /// offset gap: the number of offsets that each partition leaves unused after its backup point.
     ///
-    /// The gap of a complete partition is final, so none is completed before all have their batches.
+    /// All partitions must get the same gap, and completing a partition fixes its gap. So all are
+    /// copied first, which also reveals the gap that an interrupted run has used.
     pub(super) async fn run(&self, topic_ids: &[Bytes]) -> Result<u32, RestoreError> {
         let partitions = || {
             stream::iter(self.plan.topics.iter().zip(topic_ids).flat_map(|(topic, topic_id)| {

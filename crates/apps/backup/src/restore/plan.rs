@@ -17,13 +17,15 @@ use crate::repository::{Repository, time_text};
 
 /// The topics that every cluster creates for itself.
 const OWN_TOPICS: [&str; 2] = [TopicName::AUDIT, TopicName::CANARY];
-/// A restore that would lose more of a topic to retention needs an explicit choice.
+/// Maximum share of a topic that retention may delete right after the restore. Above it, the user
+/// must choose a retention explicitly.
 const EXPIRED_PERCENT_MAX: u8 = 50;
 
 #[derive(Clone, Debug)]
 pub struct Request {
     pub scope: Scope,
-    /// Without it, an unfinished restore is continued, or else the newest backup is used.
+    /// Selects the newest backup at or before this time. With `None`, an unfinished restore is
+    /// continued if there is one, and otherwise the newest backup is used.
     pub at: Option<TimestampMs>,
     pub retention: Option<Retention>,
     /// How many offsets stay unused after each partition's backup point. [`Plan::run`] raises it to
@@ -49,14 +51,14 @@ impl Scope {
 
 #[derive(Debug)]
 pub struct Plan {
-    /// Its topics have been moved to `topics`.
+    /// The manifest of the chosen backup, without its topics, which planning has moved to `topics`.
     pub manifest: Manifest,
     pub topics: Vec<PlannedTopic>,
     /// The topics of the backup that are not restored, because every cluster has its own.
     pub omitted: Vec<String>,
     /// The id of the cluster that is restored into.
     pub target: String,
-    /// The time in that cluster.
+    /// The current time according to the target cluster.
     pub now: TimestampMs,
     pub is_resumed: bool,
     /// The erasures that are applied to the batches.
@@ -69,7 +71,8 @@ pub struct Plan {
 
 #[derive(Debug)]
 pub struct PlannedTopic {
-    /// Its transactions have ended. It has no positions and queues if the topic gets another name.
+    /// The topic as the backup has it, after its open transactions were ended. Its positions and
+    /// queues are removed if it is restored under another name.
     pub saved: Topic,
     pub name: String,
     pub replication: u32,
@@ -221,7 +224,8 @@ impl Plan {
         };
         topic.replication = preview.replication;
 
-        // An empty cluster does not have the backup's policies yet.
+        // The preview applies the target's current policies. In a restore of a whole cluster, the
+        // backup's policies are not there yet, so use the retention that the backup recorded.
         let current_ms = if *scope == Scope::Cluster { retention_ms } else { preview.retention_ms };
         topic.choose_retention(current_ms, &self.request, self.now);
         if topic.retention_ms != current_ms {
@@ -306,7 +310,9 @@ impl Plan {
         Ok(())
     }
 
-    /// A service may have created a deleted topic again before the next backup.
+    /// Warns if an older backup has a different topic with the same name. After an accidental
+    /// deletion, a service may have created the topic again, so that the chosen backup lacks the
+    /// wanted events.
     async fn warn_about_earlier_topic(&mut self, backups: &[TimestampMs], observer: &dyn Observer) {
         let Some(PlannedTopic { saved, .. }) = self.topics.first() else { return };
         // A problem with another backup must not prevent this restore.
@@ -333,7 +339,8 @@ impl Plan {
         }
     }
 
-    /// A token that was revoked after the chosen backup must not return.
+    /// Takes the list of valid tokens from the newest readable backup, so that restoring an older
+    /// backup does not revive tokens that were revoked since.
     async fn use_newest_tokens(&mut self, backups: &[TimestampMs]) -> Result<()> {
         let chosen = self.manifest.taken_at;
         for &later in backups.iter().rev().take_while(|it| **it > chosen) {
@@ -411,7 +418,8 @@ impl PlannedTopic {
     }
 
     pub(super) fn step(&self, scope: &Scope) -> v1::RestoreTopic {
-        // The saved cluster had other batches at the offsets of the new markers.
+        // Exclude the markers that this restore has appended. The original cluster had other
+        // batches at their offsets, so the two logs agree only below them.
         let backup_point =
             |partition: &Partition| partition.end.get() - partition.markers.len() as u64;
         let mut step = v1::RestoreTopic {

@@ -11,7 +11,7 @@ use crate::manifest::Topic;
 pub enum Retention {
     Unchanged,
     Unlimited,
-    /// Unit: milliseconds.
+    /// A retention time in milliseconds.
     Of(u64),
 }
 
@@ -65,7 +65,8 @@ pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: Tim
                 0
             };
 
-            // Counted in offsets, the gap of an earlier restore would outweigh all events.
+            // Weigh by bytes and not by offsets. An earlier restore may have left a gap of unused
+            // offsets that is larger than the number of events.
             let bytes =
                 |offsets: u128| (offsets * u128::from(object.bytes)).div_ceil(offset_count.max(1));
             expired_bytes += bytes(expired_offsets.saturating_sub(trimmed_offsets));

@@ -1,4 +1,5 @@
-//! Performs a plan: topics, settings, batches, positions, and then the removal of the marks.
+//! Performs a plan: restores topics, settings, batches and positions. Topics are marked as being
+//! restored, and are not served, until the last step removes the marks.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use super::plan::{Plan, Scope};
 use super::steps::{CALLS_MAX, run_stage};
 use crate::error::{Observer, Result};
 
-/// With the largest metadata strings, this many positions fit into one request.
+/// Maximum number of group positions in one request. They fit even if each has the longest allowed
+/// metadata string.
 const POSITIONS_MAX: usize = 500;
 
 impl Plan {

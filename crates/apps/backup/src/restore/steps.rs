@@ -11,13 +11,15 @@ use quipu_types::{ClusterId, TimestampMs};
 use crate::error::{Error, Observer, Result};
 use crate::repository::time_text;
 
-/// How many small calls are in flight. Their commands share flushes.
+/// Maximum number of concurrent small calls to the cluster. Concurrent calls are faster, because
+/// the nodes flush their commands together.
 pub(super) const CALLS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Steps {
     admin: Admin,
-    /// The name of the backup in the marks of its topics.
+    /// The name of the backup. The cluster marks each topic that is being restored with this name,
+    /// by which a later run recognises its unfinished restore.
     pub(super) backup: String,
 }
 
@@ -26,7 +28,8 @@ impl Steps {
         Self { admin, backup: format!("{} of cluster {cluster}", time_text(backup)) }
     }
 
-    /// Adds the number of applied erasures to the name, so that all runs of a restore agree on them.
+    /// Adds the number of applied erasures to `self.backup`. A run that applies more erasures then
+    /// has another name, and cannot continue a restore whose batches still have those keys.
     pub(super) fn with_erasures(mut self, count: usize) -> Self {
         if count > 0 {
             self.backup = format!("{} (later erasures: {count})", self.backup);

@@ -12,7 +12,8 @@ use crate::confirm::confirm;
 use crate::exit::{CONFLICT, Failure};
 use crate::output::{self, list};
 
-/// Far above the cluster's limit, whose error names that limit.
+/// Maximum number of bytes that are read from a file of keys or certificates. The cluster's limit
+/// is far lower, so it rejects a file that was cut off here, with an error that names its limit.
 const FILE_BYTES_MAX: u64 = 512 << 10;
 const FETCHING: &str = "each node now fetches its keys; run `quipu doctor` to check that";
 

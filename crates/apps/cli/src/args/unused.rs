@@ -77,7 +77,8 @@ pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::E
         let exists = subcommand.ids().any(|id| id == flag);
         exists && subcommand.value_source(flag) == Some(ValueSource::CommandLine)
     };
-    // Whether some commands connect depends on one of these flags, so the lists above include them.
+    // `--backup`, `--dir` and `--local` decide whether some commands connect to a cluster, so
+    // `WITHOUT_CONNECTION` lists them as part of a command's name.
     let modes = ["backup", "dir", "local"].into_iter().filter(|flag| is_given(flag));
     path.extend(modes.map(|flag| format!("--{flag}")));
 

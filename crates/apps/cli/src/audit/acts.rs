@@ -1,4 +1,5 @@
-//! Who published, read and committed each event of an export.
+//! Who published, read and committed each event of an export. The output calls each of these
+//! operations an *act*.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use serde::Serialize;
 use crate::output::optional;
 use crate::{output, start_point};
 
-/// The file has all records; this bounds only their summary.
+/// Maximum number of acts in the printed summary. The exported file has all records regardless.
 const ACTS_MAX: usize = 100_000;
 
-/// The first time that each principal did each thing to each event.
+/// For each event, the first time at which each principal published, read or committed it.
 #[derive(Default)]
 pub(super) struct Acts {
     first_times: BTreeMap<Key, TimestampMs>,
@@ -28,10 +29,12 @@ struct Key {
     group: Option<String>,
 }
 
-/// Field names are those of `-o json`.
+/// One principal's publication, read or offset commit of one event. Field names are those of
+/// `-o json`.
 #[derive(Serialize)]
 pub(super) struct Act {
-    /// The time of the first record. The act happened in the interval that ended then.
+    /// The time of the first audit record that shows the act. A record merges the operations of an
+    /// interval, and has the time at which that interval ended.
     recorded: String,
     kind: Kind,
     principal: Option<String>,

@@ -23,8 +23,11 @@ use crate::trace;
 use crate::{connect, output};
 use quipu_insight::trace::{Findings, Query};
 
-/// A chain continues for this long after its last selected record, as hashes, so that a head that
-/// was saved once a day covers that record.
+/// How far the export of a hash chain extends beyond its last selected record: two days. Only the
+/// hashes of the additional records are exported.
+///
+/// An auditor checks an export against separately saved chain heads, and a head vouches only for
+/// the records up to it. If heads are saved daily, one of them falls within this margin.
 const MARGIN_MS: i64 = 2 * 24 * 3600 * 1000;
 const EVENTS_MAX: usize = 100_000;
 /// The number of missing permissions that an error names.
@@ -123,7 +126,8 @@ impl Export {
         Ok(())
     }
 
-    /// A lost record may have been about the events, so every report of a loss is selected.
+    /// Whether an audit record belongs in the export. Every `Kind::Lost` record of the period does,
+    /// because the records whose loss it reports may have been about the selected events.
     fn selects(&self, record: &Record) -> bool {
         let is_about_events = || self.events.in_record(record).next().is_some();
         self.period.overlaps(record)

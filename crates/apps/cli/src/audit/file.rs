@@ -11,7 +11,8 @@ use quipu_audit::{Anchor, LINE_BYTES_MAX};
 
 use crate::exit::Failure;
 
-/// More than 400 days of five nodes that each log a head every minute.
+/// Maximum number of heads that are read from the files of `--heads`. This covers more than 400
+/// days of five nodes that each log a head every minute.
 const HEADS_MAX: usize = 3_000_000;
 
 /// A bar on standard error that is shown only on a terminal, and cleared when it is dropped.

@@ -149,7 +149,7 @@ pub(super) async fn verify(
 }
 
 impl Verified {
-    /// Why the log may lack acts although its chains are intact.
+    /// Reasons why operations may be missing from the log although its hash chains are intact.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut remarks = Vec::new();
         if !self.is_enabled {

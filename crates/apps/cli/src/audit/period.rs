@@ -30,7 +30,8 @@ impl Period {
         Ok(Self { since, until })
     }
 
-    /// Whether any of the acts that a record merges may be within the period.
+    /// Whether the time span of an audit record overlaps the period. A record can merge the
+    /// operations from `record.since` to `record.time`.
     pub(super) fn overlaps(&self, record: &Record) -> bool {
         self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.since.unwrap_or(record.time) < until)

@@ -15,7 +15,7 @@ use crate::escape::escaped;
 use crate::exit::{FAILED, Failure};
 use crate::{connect, output, start_point};
 
-/// Field names are those of `-o json`.
+/// The result of a verification. Field names are those of `-o json`.
 #[derive(Default, Serialize)]
 struct Verdict {
     is_intact: bool,
@@ -144,7 +144,8 @@ fn is_covered(report: &Report) -> bool {
 }
 
 impl Verdict {
-    /// If the cluster has the last record of each chain of the file, it also had the earlier ones.
+    /// Checks the file against the cluster's audit log. Comparing the last record of each chain is
+    /// enough, because its hash covers all earlier records.
     fn compare_with_cluster(&mut self, global: &Global) -> anyhow::Result<()> {
         let heads = self.report.chains.iter().map(|chain| chain.head).collect();
         let Report { findings, findings_omitted, heads_not_compared, .. } =

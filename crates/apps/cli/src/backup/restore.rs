@@ -79,7 +79,8 @@ async fn restore(plan: &mut Plan) -> Result<()> {
     drop(bar);
 
     let result = result.map_err(with_exit_code);
-    // After a conflict, the topic of that name may be in use, and must not be deleted.
+    // Omit the advice after a conflict. It says how to abandon the restore by deleting the topic,
+    // but the conflicting topic may be another one that is in use.
     if result.as_ref().is_err_and(|error| code_of(error) != CONFLICT) {
         let abandon = plan.request.scope.how_to_abandon();
         output::note(&format!(
@@ -90,7 +91,8 @@ async fn restore(plan: &mut Plan) -> Result<()> {
     result
 }
 
-/// In a dead-letter topic, skipped and erased offsets would count as open dead letters.
+/// Settles the offsets without a record in the restored dead-letter topics. Offsets that the
+/// restore skipped or erased would otherwise count as open dead letters.
 async fn settle_gaps(client: &Client, plan: &Plan) {
     let topics: Vec<_> = plan
         .topics

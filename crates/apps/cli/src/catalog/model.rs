@@ -78,7 +78,8 @@ impl Catalog {
             let is_handler = announcement.is_handler;
             let last_seen = day.strftime("%Y-%m-%d").to_string();
             let services = entry.topics.entry(announcement.topic.to_string()).or_default();
-            // A service has two announcements after the kind of its type has changed.
+            // If a type has changed between event and command, a service has an announcement for
+            // each kind. List the service only once.
             services.retain(|service| service.is_handler != is_handler || service.name != name);
             services.push(Service { name, is_handler, last_seen });
         }

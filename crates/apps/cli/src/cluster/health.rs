@@ -33,8 +33,9 @@ pub(super) async fn run(
 
 /// Prints the problems and returns their number.
 fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
-    // These are not counted as problems, because they must not block the restart of a node. A Kafka
-    // port is opened on one node after another.
+    // Warnings about a restore or the Kafka port are printed, but not counted as problems. They
+    // must not block a rolling restart, which is how the Kafka port gets opened on one node after
+    // another.
     for (node, view) in &views.responses {
         for warning in &view.cluster.warnings {
             if matches!(warning.kind, WarningKind::Restore | WarningKind::Kafka) {

@@ -373,8 +373,9 @@ fn new_topic(spec: &TopicSpec) -> NewTopic {
     new
 }
 
-/// Plans the creation of a topic. Its dry run did not see the file's changes of policies, whose
-/// keys are `changed_policy_keys`.
+/// Plans the creation of a topic. `description` is the result of its dry run, which used the
+/// cluster's current policies. If the file changes a count in a policy (`changed_policy_keys`), the
+/// previewed count may be wrong, and is not shown.
 fn creation(
     new: NewTopic,
     description: &TopicDescription,

@@ -12,7 +12,8 @@ use crate::exit::{self, Failure, UNAVAILABLE};
 use crate::waiting::Remaining;
 use crate::{connect, output, start_point, waiting};
 
-/// How long a refusal is retried after the cluster has come up, because some nodes start later.
+/// How long a rejected request is retried once the cluster is available. The cause may be a node
+/// that is still starting.
 const START_WAIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Lets the cluster decide how many shards move concurrently.
@@ -135,8 +136,8 @@ fn steps(plan: &ScalePlan) -> Vec<String> {
     steps
 }
 
-/// Carries out a confirmed plan, and returns the final state. No change is repeated while it waits,
-/// so that a later command with another list prevails.
+/// Carries out a confirmed plan, and returns the final state. Once the change is applied, this only
+/// waits and does not send it again, so that it cannot undo a later `scale` with other addresses.
 async fn apply(
     admin: &Admin,
     preview: &ScaleRequest,

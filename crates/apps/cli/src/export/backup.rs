@@ -119,8 +119,8 @@ fn schema(manifest: &Manifest, key: SchemaKey) -> anyhow::Result<Option<Schema>>
     }))
 }
 
-/// What remains to be exported of a partition. As in a cluster, a time stands for the first record at
-/// or after it.
+/// What remains to be exported of a partition. As for a reader of a cluster, a time in `from` or
+/// `until` selects the first record whose timestamp is at or after that time.
 struct Window {
     offsets: Range<u64>,
     /// The time at which the export starts, until a record has reached it.

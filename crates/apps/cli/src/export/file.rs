@@ -10,7 +10,7 @@ use quipu_types::schema::SchemaGuid;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const VERSION: u32 = 1;
-/// JSON needs up to six bytes for one byte of a record.
+/// Maximum length of a line. It fits the largest record even if JSON escapes each byte as six.
 const LINE_BYTES_MAX: usize = 8 * BATCH_BYTES_MAX;
 
 /// A line that is not a record.

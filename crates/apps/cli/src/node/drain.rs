@@ -29,12 +29,14 @@ const SPAN: Duration = Duration::from_secs(3600);
 /// Default duration of a drain until restart. If no restart follows, the node becomes active again
 /// after this time. It is longer than the time that a node is given to stop.
 const SPAN_UNTIL_RESTART: Duration = Duration::from_secs(15 * 60);
-/// The pause between two requests grows with the wait, because the audit log records each of them.
+/// The first pause between two drain requests. The pause grows up to [`PAUSE_MAX`], because each
+/// request adds a record to the audit log.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause between two lookups of a host of `--while-resolves`.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(2);
-/// How long the majority must be missing before a wait gives up on it.
+/// How long the queried node must be cut off from the majority before `--wait-until-safe` takes the
+/// majority for lost. It is also the timeout of each request.
 const MAJORITY_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for the leaderships to move. It is longer than any `cluster.dns-cache-time`.
 const HANDOVER_WAIT: Duration = Duration::from_secs(180);
@@ -153,7 +155,8 @@ impl Drain<'_> {
                     self.attempt(&admin, &cluster).await
                 }
                 Err(error) => {
-                    // A node that is removed during the wait closes its port.
+                    // The node may have been removed during the wait, and have closed its port. If
+                    // the arguments accept an unreachable node, there is nothing left to drain.
                     let reconnection = self.connect(target).await;
                     if matches!(reconnection, Ok(None)) {
                         return Ok(());
@@ -167,7 +170,8 @@ impl Drain<'_> {
             let is_needed = cause.and_then(Error::code) == Some(ErrorCode::NodeNeeded);
             let is_transient =
                 is_needed || error.is::<NoMajority>() || cause.is_some_and(Error::is_unavailable);
-            // The full text names a different server each time, and a wrong one with `Pinned`.
+            // Use only the code and the message. The full error also names the responding server,
+            // which changes between attempts, and is wrong if `Pinned` has redirected the request.
             let why = match cause {
                 Some(Error::Server(it)) if is_needed => {
                     format!("QP{} {}", ErrorCode::NodeNeeded.number(), it.message)
@@ -255,7 +259,8 @@ impl Drain<'_> {
                 notes.push(format!("node {node} is drained"));
             } else {
                 let handover = timeout(HANDOVER_WAIT, self.wait_for_handover(admin, node)).await;
-                // Another node may have failed in the meantime.
+                // Request the drain again, so that the cluster checks once more that the node may
+                // stop. Another node may have failed during the handover.
                 warnings = request_change().await?;
                 let skipped = handover.map_err(|_| self.timeout_error(HANDOVER_WAIT))??;
                 notes.push(format!(

@@ -17,7 +17,8 @@ pub(super) struct GroupEnd {
     client: Client,
     topics: Vec<(Arc<str>, TopicId)>,
     ends: BTreeMap<TopicPartition, u64>,
-    /// The first offsets. A position stays below them if its events were deleted unread.
+    /// The log start of each partition. If retention has deleted unread events, the group's
+    /// position stays below the log start although nothing is left to read there.
     starts: BTreeMap<TopicPartition, u64>,
     /// The positions that the group had stored at the latest request.
     stored_positions: BTreeMap<TopicPartition, u64>,
@@ -65,7 +66,8 @@ impl GroupEnd {
         }))
     }
 
-    /// Fails if a topic was created again. The group reads the new one, which has no such end.
+    /// Fails if a topic was deleted and created again. The group then reads the new topic, to which
+    /// the offsets in `ends` do not apply.
     pub(super) async fn check_topics(&self) -> quipu_client::Result<()> {
         for (name, id) in &self.topics {
             framework::check_topic(&self.client, name, *id).await?;
@@ -73,7 +75,8 @@ impl GroupEnd {
         Ok(())
     }
 
-    /// Whether a record is at or after the end. So are all records of a partition that was added.
+    /// Whether a record is at or after the end of its partition. A partition that was added after
+    /// the ends were resolved is excluded entirely.
     pub(super) fn excludes(&self, record: &Record) -> bool {
         let partition = TopicPartition::new(record.topic.clone(), record.partition);
         self.ends.get(&partition).is_none_or(|end| record.offset >= *end)

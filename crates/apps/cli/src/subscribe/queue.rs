@@ -158,7 +158,8 @@ impl Subscription {
                 continue;
             }
 
-            // The backlog includes the records behind an open transaction, which is the end here.
+            // The backlog also counts records that an open transaction hides, for which
+            // `--until end` does not wait. So compare the cursors with the readable ends.
             let reader = self.client.reader(&queue.queue.topic).from(Start::Latest);
             let ends = reader.find_starts().await?;
             if cursors.iter().any(|(index, cursor)| ends.get(index).is_none_or(|end| cursor < end))
@@ -215,7 +216,8 @@ impl Subscription {
                 () = sleep(pause) => None,
             };
             if stop_outcome.is_some() {
-                // Unless a write in progress is counted, its record is printed again by the next run.
+                // Let a write in progress finish, so that its record can be acked. After a timeout,
+                // the record returns to the queue and may be printed again.
                 let _ = timeout(BATCH_TIME, &mut write).await;
             }
 

@@ -55,7 +55,8 @@ impl Sample {
             .map(|node| NodeId::new(node.node_id))
             .collect();
 
-        // The client itself waits for a missing leader, and then returns the other partitions.
+        // Allow twice the usual time. If a leader is missing, the client first waits for it, and
+        // only then returns the figures of the other partitions.
         let queues = with_timeout(2 * RESPONSE_TIMEOUT, async {
             queues::list(&client.queues(), None).await
         });

@@ -17,7 +17,7 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
-/// The events whose traces the result links to.
+/// Maximum number of events whose traces the result links to.
 const TRACES_MAX: usize = 10;
 
 /// The open dead letters that a request selects.
@@ -226,7 +226,8 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
         }
 
         let mut readers = dead_letters.readers(audience);
-        // By their message. `None` stands for an event that can no longer be read.
+        // The reasons why dead letters cannot be redriven, each with its count, keyed by message.
+        // The key `None` counts the dead letters whose event can no longer be read.
         let mut obstacles: BTreeMap<Option<String>, (usize, Option<Unread>)> = BTreeMap::new();
         while let Some(batch) = selected.next_batch().await? {
             for letter in &batch {

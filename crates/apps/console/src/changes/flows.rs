@@ -31,7 +31,8 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
         let verb = parse_verb(viewer)?;
         let instance = flow.get_even_if_undefined(&key).await?;
 
-        // An instance may run further steps after the preview, but the verb must mean the same.
+        // What a verb does depends on the instance's state and its failed step, so both must be as
+        // in the preview. Other progress of the instance is harmless.
         let state_token =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
         if is_confirmed && viewer.text("seen") != state_token {

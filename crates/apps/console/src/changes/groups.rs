@@ -92,7 +92,7 @@ async fn preview(
     let mut repeated_count = 0;
     let mut skipped_count = 0;
     for topic in topics {
-        // The client may have cached fewer partitions.
+        // Refresh the client's cached metadata, which may lack recently added partitions.
         framework::current_topic(viewer.client(), topic).await?;
         let targets = positions(viewer.client(), topic, to, |_| {}).await?;
 

@@ -42,7 +42,8 @@ struct EventFields {
 }
 
 pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
-    // The hidden fields of a preview must be those that it shows, also if a link has both parameters.
+    // Prefill from the record in `at` only for the initial form. If a link has `step` too, the
+    // preview shows the link's values, and its hidden fields must submit exactly those.
     let is_prefilled = viewer.has("at") && !viewer.has("step");
     let EventFields { key, event_type, value, headers } = if is_prefilled {
         similar_fields(viewer).await?

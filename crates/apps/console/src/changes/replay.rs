@@ -29,7 +29,8 @@ struct State {
 pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let terms = selection::terms(viewer);
-    // The fields are hidden while the copy runs, so its steps do not look the groups up.
+    // Only the form's fields show the groups. They are hidden while the copy runs, so skip the
+    // lookup in those steps.
     let groups = if viewer.text("step") == "apply" {
         BTreeMap::new()
     } else {
@@ -179,7 +180,8 @@ impl State {
             return Ok(Some(Self { start, end, total, copied, counting }));
         }
 
-        // A link can claim any total, so what remains is counted again.
+        // Do not trust `total`, because a crafted link could understate it. Count the remaining
+        // matches again.
         let counting = Some(start.clone());
         Ok(Some(Self { start, end, total: copied, copied, counting }))
     }

@@ -40,7 +40,7 @@ impl SchemaFields {
 pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
     let schemas = viewer.client().schemas();
     let subject = viewer.text("subject").trim().to_owned();
-    // The check reports why a subject cannot be read.
+    // An error can be ignored here, because `check` reports why a subject cannot be read.
     let latest = if subject.is_empty() {
         None
     } else {

@@ -16,14 +16,14 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
 
-/// The dead letters that are listed for each error, unless the viewer selects that error.
+/// Number of dead letters that are listed for each error, unless the viewer selects that error.
 const EXAMPLES: usize = 5;
 
 /// The dead letters with one cause.
 #[derive(Default)]
 struct Occurrences {
     count: usize,
-    /// The message of the first one.
+    /// The error message of the first dead letter with this cause.
     error: Option<String>,
     rows: Vec<Vec<Markup>>,
 }

@@ -21,7 +21,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let url = Url::group(&viewer.name);
     let group = match describe_with_all_partitions(&viewer.admin, name).await {
-        // A dead letter does not record whether its reader was a group or a queue.
+        // Dead letters link to this page, but do not record whether their reader was a group or a
+        // queue. If there is no group with this name, try the queues.
         Err(error) if error.is_not_found() => {
             return Ok(Reply::Redirect(super::queues::by_name(viewer).await.ok_or(error)?));
         }
@@ -131,7 +132,8 @@ fn sum_partitions(
             .map(|it| it.lag_ms.unwrap_or(measured.lag_ms))
             .max()
             .unwrap_or(0),
-        // The state depends only on whether there are topics.
+        // The lags per topic can stay zero, because `groups::state` only checks whether `topics` is
+        // empty.
         topics: partitions.iter().map(|it| (it.topic.clone(), <_>::default())).collect(),
         ..measured
     }

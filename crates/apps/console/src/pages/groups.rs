@@ -11,8 +11,8 @@ use crate::parts::{self, Tone, row};
 use crate::viewer::{Reply, Viewer};
 use crate::{chart, shown};
 
-/// A steady lag varies by the records that arrive between two commits. This is Kafka's default
-/// interval.
+/// The assumed time between two offset commits, which is Kafka's default. Even a steady lag varies
+/// by the records that arrive in this time, so [`pace`] ignores smaller changes.
 const COMMIT_INTERVAL_MS: f64 = 5_000.0;
 /// The pace is measured over at most this many steps of a series, which is a minute.
 const PACE_STEPS: u32 = 4;
@@ -118,7 +118,8 @@ pub(super) fn current(group: &GroupFigures) -> Option<f64> {
 }
 
 pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
-    // The group's topics may be hidden from the viewer.
+    // `topics` is empty if the viewer may not see the group's topics. A lag of 0 then means
+    // nothing.
     if !group.is_complete || group.topics.is_empty() {
         (Tone::Note, "Unknown")
     } else if group.lag == 0 && group.members == 0 {
@@ -166,7 +167,7 @@ pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
     Some(if decrease.abs() > noise { decrease / seconds } else { 0.0 })
 }
 
-/// When the lag will be zero, at that pace.
+/// When the group's lag will reach zero if it keeps its current [`pace`].
 pub(super) fn outlook(group: &GroupFigures) -> Markup {
     if tone(group) == Tone::Good {
         return html! { span.muted { "–" } };

@@ -15,7 +15,7 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
 
-/// The attempts of a step that are shown.
+/// Maximum number of attempts that are shown for a step.
 const ATTEMPTS_MAX: usize = 20;
 /// The length of an output or an error in a step. The history has the rest.
 const TEXT_CHARS: usize = 1_000;
@@ -198,7 +198,8 @@ fn render_lane(
         .zip(attempts.last())
         .map(|(first, last)| shown::age(last.end.abs_diff(first.start)));
 
-    // A refresh keeps a lane open or closed, so a lane that has just failed needs a new id.
+    // A refresh preserves whether the element with an id is expanded. The id therefore includes
+    // whether there is an error, so that a lane opens when its step fails.
     html! {
         details.lane
             id={ "lane-" (step.id) "-" (is_undo) "-" (error.is_some()) }

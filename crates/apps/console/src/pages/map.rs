@@ -15,11 +15,11 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
 
-/// The entries of a column. The rest are counted.
+/// Maximum number of entries that a column shows. Of the others, it shows only their number.
 const ENTRIES_MAX: usize = 25;
 /// The distance between two entries in pixels, as in the style sheet.
 const PITCH_PIXELS: usize = 64;
-/// The dead-letter topics that are read to count dead letters by group.
+/// Maximum number of dead-letter topics that are read to count dead letters by group.
 const COUNTED_TOPICS: usize = 5;
 
 /// A service that publishes to a topic, or handles it.

@@ -113,7 +113,7 @@ fn state(cluster: &ClusterDescription, shard: &ShardDescription) -> (Tone, Strin
 }
 
 fn node_cells(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Markup> {
-    // Without the metadata, as in `quipu node list`.
+    // Do not count the metadata shard, so that the figures agree with `quipu node list`.
     let data_shards = || cluster.shards.iter().filter(|it| it.shard != ShardId::METADATA.get());
     let leads = data_shards().filter(|it| it.leader == Some(node.node_id)).count();
     let replicas = data_shards().filter(|it| it.replicas.contains(&node.node_id)).count();

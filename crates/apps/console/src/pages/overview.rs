@@ -42,7 +42,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (parts::header(None, "Overview", "quipu doctor", ""))
         @if may_inspect {
-            // The parameter makes the script load the findings again as soon as a node fails or returns.
+            // `silent` changes the URL when a node fails or returns, which makes the script reload
+            // the findings immediately.
             div
                 #findings
                 data-src=(Url::new("/findings").with_all("silent", &summary.silent))
@@ -210,7 +211,8 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
         futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
 
     let mut findings = cluster::findings(&first, &second);
-    // Between two close samples, a lag grows only at random. The last minute gives a steady result.
+    // The two samples are too close in time to show whether a lag grows. Replace their findings
+    // about lag with findings from the last minute of the summary.
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
     if second.views.has_majority() {
         let summary = Summary::named(viewer.client(), &[], &names).await?;

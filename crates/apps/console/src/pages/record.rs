@@ -292,14 +292,16 @@ async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Vec<String>> 
     Ok(groups)
 }
 
-/// The path of a field at the top of a value, such that a filter does not take it for another part.
+/// The filter path of the top-level field `name` of a value. It gets the prefix `value.` if a
+/// filter would otherwise read it as another part of the record, such as `key`.
 pub(super) fn field_path(name: &str) -> String {
     let is_reserved = ["key", "type", "value", "header", ""]
         .contains(&name.split('.').next().unwrap_or_default());
     if is_reserved { format!("value.{name}") } else { name.to_owned() }
 }
 
-/// JSON that is not the value of a record.
+/// Renders JSON as a tree without links to filters and columns, for JSON that is not the value of a
+/// record.
 pub(super) fn value_tree(json: &str) -> Markup {
     let value = Decoded { form: Form::Json, text: json.to_owned(), schema_error: None };
     Tree { topic: None, remaining_bytes: SHOWN_BYTES }.render(&value, Some(Json::new(json)))
@@ -307,7 +309,8 @@ pub(super) fn value_tree(json: &str) -> Markup {
 
 /// Renders a value as a tree, whose fields can become filters and columns.
 struct Tree {
-    /// The page of those filters and columns.
+    /// The topic page on which a field can be added as a filter or a column. With `None`, fields
+    /// have no links.
     topic: Option<Url>,
     /// The bytes that may still be shown.
     remaining_bytes: usize,

@@ -27,8 +27,10 @@ const RANGES: [(&str, &str); 5] = [
     ("Last 24 hours", "@-1d"),
     ("Last 7 days", "@-7d"),
 ];
-/// The number of fields that become columns by themselves, and with those that the viewer adds.
+/// Maximum number of fields of the values that become columns automatically.
 const AUTOMATIC_COLUMNS: usize = 4;
+/// Maximum number of columns in a URL parameter, and of fields per record that are candidates for
+/// automatic columns.
 const COLUMNS_MAX: usize = 12;
 /// A narrow screen hides the automatic columns after this many.
 const NARROW_COLUMNS: usize = 3;
@@ -455,7 +457,8 @@ fn live(
     next: &Url,
     table: &Markup,
 ) -> Result<Markup> {
-    // The first step has no totals, and its records are not new.
+    // `arrived` and `passed` carry running totals from step to step. The first step has neither,
+    // and counts 0, because its records existed before the live view was opened.
     let arrived =
         viewer.get::<u64>("arrived")?.map_or(0, |total| total.saturating_add(step_offsets));
     let skipped =
@@ -488,7 +491,8 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
     } else {
         None
     };
-    // The address gets the start of the page, so that a reload or a link shows the same rows.
+    // Put the page's start offsets into the browser's address, so that a reload or a shared link
+    // shows the same rows.
     let pinned = if is_first && (*found > 0 || next.is_some()) {
         Some(page.with("before", start))
     } else {

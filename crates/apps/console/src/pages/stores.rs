@@ -18,7 +18,7 @@ use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
-/// The end of the name of the store that has the snapshots of another.
+/// The suffix that turns the name of a store into the name of the store with its snapshots.
 const SNAPSHOTS_SUFFIX: &str = ".snapshots";
 /// The streams of this many records are listed.
 const RECORDS_MAX: usize = 10 * ROWS;
@@ -233,7 +233,8 @@ fn event(content: &Content<'_>) -> Markup {
     }
 }
 
-/// The console cannot compute the current state, because the fold is the application's code.
+/// Shows the latest snapshot of a stream. The console cannot show the current state, because only
+/// the application has the code that applies events to it.
 async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
     let store = format!("{}{SNAPSHOTS_SUFFIX}", viewer.name);
     let last = match viewer.client().streams().last(&store, stream).await {

@@ -11,7 +11,8 @@ use crate::viewer::{Reply, Viewer};
 use crate::{selection, shown};
 
 const BARS: i64 = 30;
-/// Each bar is a lookup in each partition.
+/// Maximum number of partitions for which the chart is drawn. Each bar costs one offset lookup in
+/// each partition.
 const PARTITIONS_MAX: usize = 100;
 const LOOKUPS_IN_FLIGHT: usize = 8;
 
@@ -54,7 +55,8 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let page = Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col"]);
     let position = |bar| format!("@{}", document::time(time(bar)));
     Ok(Reply::Part(html! {
-        // The time menu offers the same to the keyboard.
+        // The bars can be hidden from screen readers, because the menu of time ranges also selects
+        // a period, and works with the keyboard.
         svg.bars
             viewBox={ "0 0 " (BARS * 10) " 40" }
             preserveAspectRatio="none"

@@ -57,7 +57,8 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
         return Err(problem);
     }
 
-    // A task of its own, because the body is not polled while the client does not read.
+    // Run the stream in its own task. As part of the response body, it would not be polled while
+    // the client does not read.
     tasks.spawn("events", OnExit::Log, async move {
         tokio::select! {
             () = Box::pin(stream.run()) => {}
@@ -103,7 +104,8 @@ impl Stream {
                 continue;
             };
 
-            // The next round finds out whether the topic was trimmed, created again or deleted.
+            // A first 410 Gone is retried, because the next call of `follow` finds out whether the
+            // topic was trimmed, created again or deleted. A second one in a row ends the stream.
             let is_gone = problem.status == StatusCode::GONE;
             if !problem.is_transient() && (!is_gone || was_gone) {
                 let event = format!("event: problem\ndata: {}\n\n", problem.document());
@@ -124,7 +126,8 @@ impl Stream {
     async fn follow(&mut self) -> Result<()> {
         let mut extent = self.refresh_extent().await?;
         let cursor = self.cursor.as_ref().expect("`refresh_extent` sets it");
-        // A failure of this lookup is no reason for a reset.
+        // Do this lookup before `resume`, whose errors reset the client's position. A failed lookup
+        // must not cause a reset.
         extent.pass_open_transactions(cursor).await?;
         if let Err(problem) = page::resume(&mut extent, cursor).await {
             self.write(format!("event: reset\ndata: {}\n", problem.document()), extent.starts())
@@ -154,7 +157,8 @@ impl Stream {
 
                 bytes += size(&record);
                 if bytes > WRITE_BYTES_MAX {
-                    // Large reads take turns, so that many streams cannot hold much memory.
+                    // Too much has arrived to buffer here. The next round reads it in a job, and
+                    // the limit on jobs bounds the memory of all streams.
                     return Ok(());
                 }
                 if let Some(range) = extent.ranges.get_mut(&record.partition) {

@@ -116,7 +116,8 @@ pub(super) async fn send(call: Call) -> Result<Response> {
     Ok(document(&json!({ "state": state })))
 }
 
-/// The whole id, because a key may itself begin with the flow's name.
+/// The full id of the instance in the path. Its key alone would be ambiguous, because a key may
+/// itself begin with the flow's name.
 fn instance_id(call: &Call) -> String {
     format!("{}/{}", call.name, call.item)
 }

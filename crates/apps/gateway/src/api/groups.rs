@@ -33,7 +33,8 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
         let had_lag = unread.skipped_count > 0 || !unread.extent.is_empty();
         let lines = page::take(&call.session, &mut unread.extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
-            // The unread offsets have no records any more, so no ack can pass them.
+            // The records at the unread offsets were deleted, so the caller gets nothing to ack.
+            // Advance the group's positions here, or its lag would stay.
             advance_positions(&call, &unread.extent.starts()).await?;
         }
         if !lines.is_empty() || unread.skipped_count > 0 || Instant::now() >= deadline {

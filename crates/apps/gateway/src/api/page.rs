@@ -15,8 +15,9 @@ use crate::limits::{BODY_BYTES_MAX, CLUSTER_WAIT};
 use crate::problem::{Problem, Result};
 use crate::session::Session;
 
-/// The size and the wait of a fetch that waits for new records.
+/// Maximum size of a fetch that waits for new records at the end of a topic.
 const TAIL_FETCH_BYTES: usize = 64 << 10;
+/// How long a leader may hold a fetch at the end of a topic before it responds without records.
 const TAIL_FETCH_WAIT: Duration = Duration::from_secs(2);
 
 /// A record as a JSON object on one line.
@@ -130,7 +131,8 @@ pub(super) fn serialize_page(documents: impl Iterator<Item = impl Serialize>) ->
     lines
 }
 
-/// A reader for the records after the extent, which holds as little as it can.
+/// Opens a reader for the records after the extent. Its buffer is minimal, because many requests
+/// may wait concurrently.
 pub(super) async fn tail(session: &Session, extent: &Extent) -> Result<Reader> {
     let builder = session
         .client

@@ -64,7 +64,8 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     let due = due(exchange)?;
     let handled_by = handled_by(exchange)?;
     let encoding = encoding(exchange)?;
-    // A new topic would have no queue.
+    // A delay or a wait for handling needs an existing queue. A new topic would have none, so do
+    // not create a topic for those requests.
     if due.is_none() && handled_by.is_none() {
         create_topic(&call).await?;
     }
@@ -108,7 +109,8 @@ pub(super) async fn event(call: Call) -> Result<Response> {
 
     if let Some((queue, wait, _permit)) = awaited {
         let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
-        // Even a single check would delay the response while the partition has no leader.
+        // With a wait of zero, do not query the queue at all. Even one query would delay the
+        // response while the partition has no leader.
         let handling = if wait.is_zero() {
             None
         } else {
@@ -144,7 +146,8 @@ fn handled_by(Exchange { query, .. }: &Exchange) -> Result<Option<(String, Durat
     }
 }
 
-/// Only a store can serve a request that has an `Idempotency-Key`.
+/// Creates the missing topic if the request asks for that. With an `Idempotency-Key` it creates a
+/// store, because only a store can detect a repeated event.
 async fn create_topic(call: &Call) -> Result<()> {
     let topic = if call.idempotency_key()?.is_some() {
         NewTopic::store(&call.name)
@@ -189,7 +192,8 @@ pub(super) fn add_envelope(draft: Draft, topic: &str) -> Result<Draft> {
     if draft.headers.iter().all(|it| it.key() != "ce_type") {
         return Ok(draft);
     }
-    // The header replaces this type, and is checked with the others.
+    // "Event" is a placeholder. `add_envelope` prefers the record's `ce_type` header, and validates
+    // it together with the other attributes.
     let record = quipu_events::add_envelope(draft.into_record(topic), SOURCE, "Event");
     Ok(record.map_err(|error| Problem::invalid("ce-*", error))?.into())
 }
@@ -270,7 +274,8 @@ async fn store(
         let submitted = if Instant::now() >= deadline {
             None
         } else if topic_kind == TopicKind::Store {
-            // An append has its own timeout, and only its result says whether it had an effect.
+            // Do not cancel an append at the deadline. It has its own timeout, and only its result
+            // says whether the event was stored.
             Some(submitting.await)
         } else {
             tokio::time::timeout_at(deadline, submitting).await.ok()
@@ -398,7 +403,8 @@ fn report(results: &[Result<Receipt>], topic_kind: TopicKind) -> Response {
     let mut response = problem.into_response();
     *response.body_mut() = format!("{document}\n").into();
     if stored_count > 0 {
-        // Libraries that obey this header would store those records again.
+        // Some HTTP libraries repeat a request if the response has `Retry-After`. That would
+        // duplicate the records that are already stored.
         response.headers_mut().remove(RETRY_AFTER);
     }
     response

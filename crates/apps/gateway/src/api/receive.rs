@@ -64,8 +64,9 @@ impl UnsentLocks {
         Self { call: Arc::clone(call), receipts: Vec::from_iter(receipts) }
     }
 
-    /// `lines` are the documents of the locked records, and `error` concerns another record.
-    /// Returns `None` if there is nothing to report.
+    /// Builds a response whose list `field` has `lines`, the JSON documents of the locked records.
+    /// `error` is the failure of a record that is not among them. Returns `None` if there are
+    /// neither lines nor an error.
     pub(super) async fn respond(
         self,
         field: &str,
@@ -137,7 +138,8 @@ pub(super) fn checked_max(max: Option<usize>) -> Result<usize> {
     Ok(max)
 }
 
-/// Locks records until `take` makes a response of them. After `wait`, the list `field` is empty.
+/// Waits for records, locks them and passes them to `prepare`, until that returns a response. Once
+/// `wait` has passed, responds with an empty list in the JSON field `field`.
 pub(super) async fn poll(
     call: Call,
     queues: &[(String, String)],
@@ -155,7 +157,9 @@ pub(super) async fn poll(
             return Ok(with_unreached(json!({ field: [] }), &receiver));
         }
 
-        // Waiting uses no job of the principal, and nothing is locked before a job is free.
+        // Only this part runs as a job, so a waiting request does not count towards the limit on
+        // jobs. Records are locked inside the job, so that their locks cannot expire while it is
+        // queued.
         let taking = call.session.run(move || {
             Box::pin(async move {
                 let locked = receiver.receive(max, Duration::ZERO).await?;
@@ -179,7 +183,8 @@ fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
     receiver.named(&holder).max_bytes(RECEIVE_BYTES_MAX)
 }
 
-/// Names the holder of a lock. A long agent is cut, so that the caller cannot hide its address.
+/// Names the holder of a lock by its `User-Agent` and its address. The name has a size limit, so a
+/// long `User-Agent` is cut; otherwise it could push the address out.
 fn holder(agent: Option<&str>, address: IpAddr) -> String {
     let name = agent.and_then(|it| it.split_whitespace().next()).unwrap_or("HTTP client");
     let address = format!(" ({address})");

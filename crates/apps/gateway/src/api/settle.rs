@@ -39,7 +39,8 @@ struct CheckedItem {
     failure: Failure,
 }
 
-/// The receipt also carries the number of deliveries, which a dead letter states.
+/// Encodes the receipt that the caller settles a record with. It includes the number of deliveries,
+/// which a dead letter of the record must state.
 pub(super) fn print_receipt(locked: &Locked) -> String {
     format!("{}~{}", locked.receipt, locked.deliveries)
 }
@@ -131,7 +132,8 @@ fn check(
     Ok(CheckedItem { settlement: Settlement { receipt, verdict, pause }, deliveries, failure })
 }
 
-/// Only a dead letter needs a job of the principal, so reads never delay an ack or a renewal.
+/// Stores the record's dead letter if the verdict calls for one, and returns the result for the
+/// response. Only that write runs as a job, so an ack or a renewal is never queued behind reads.
 async fn finish(
     call: Arc<Call>,
     applied: Result<(CheckedItem, SettleOutcome)>,
@@ -181,7 +183,8 @@ async fn read_exhausted(client: &Client, receipt: &Receipt, deliveries: u32) -> 
     let Receipt { topic, queue, partition, offset, .. } = receipt;
     let queues = client.queues();
 
-    // The request may have waited for its job until another receiver got the record.
+    // Check that the caller still holds the lock. It may have expired while this job was queued,
+    // and another receiver may have the record now.
     let renewal = queues.settle_one(receipt.renew()).await?;
     if matches!(renewal, SettleOutcome::LockLost | SettleOutcome::AlreadySettled) {
         return Err(Problem::new(ErrorCode::LockLost, "its lock has ended"));

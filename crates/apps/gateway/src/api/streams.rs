@@ -20,7 +20,8 @@ use crate::problem::{Problem, Result};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Append<'b> {
-    /// It has no default, so that a forgotten condition is not taken for `any`.
+    /// The append's condition on the stream's revision. It has no default, so that a forgotten
+    /// condition is not taken for `any`.
     #[serde(borrow)]
     expected: &'b RawValue,
     #[serde(borrow)]
@@ -44,11 +45,12 @@ pub(super) async fn append(call: Call) -> Result<Response> {
         call.session.run(move || Box::pin(async move { parse(&job_call, encoding).await }))
     };
 
-    // Encoding would look a missing store up for each event.
+    // Check once that the store exists. Otherwise encoding would repeat the failing lookup for each
+    // event.
     match framework::topic(&call.session.client, &call.name).await {
         Ok(_) => {}
         Err(error) if error.is_not_found() && call.wants_creation()? => {
-            // An invalid body must not create it.
+            // Validate the body first, so that an invalid request does not create the store.
             parse_in_job(Encoding::Verbatim).await?;
             call.create_topic(store).await?;
         }

@@ -1,4 +1,6 @@
-//! The worker of a flow, except for its actions, which the caller runs between two requests.
+//! Lets an HTTP client work on a flow. The client receives tasks with one request, runs their
+//! actions itself, and reports each result with another request. The gateway does the rest of a
+//! worker's work: it loads histories, runs timers and stores results.
 
 use std::sync::Arc;
 
@@ -79,12 +81,14 @@ async fn parse_poll(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
     let poll: Poll = call.parse_body(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
     let flow = call.flow()?;
     let queues = flow.queues(&poll.actions).await?;
-    // Otherwise the caller would run actions whose results it cannot store.
+    // Reporting a result needs `publish` on the flow's store. Check that now, or the caller would
+    // run actions whose results it cannot store.
     call.require(&format!("publish:{}", flow.store())).await?;
     Ok((poll, queues))
 }
 
-/// Runs the timers and settles the obsolete tasks. The response has the other tasks.
+/// Builds the response with the tasks that the caller must run. Returns `None` if there is neither
+/// a task nor an error to report.
 async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedResponse>> {
     let flow = call.flow()?;
     let writer = &call.session.dead_letters;
@@ -184,7 +188,8 @@ pub(super) async fn report(call: Call) -> Result<Response> {
     .await
 }
 
-/// Defers a task or renews its lock. Neither waits for a job of the principal.
+/// Defers a task or renews its lock. This does not go through `Call::run`, which limits the
+/// concurrent jobs of a principal: the lock could expire while the request is queued there.
 async fn settle_lock(call: &Call, settlement: Settlement) -> Result<Response> {
     match call.session.client.queues().settle_one(settlement).await? {
         SettleOutcome::Done | SettleOutcome::Exhausted => {

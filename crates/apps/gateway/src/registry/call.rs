@@ -28,7 +28,7 @@ pub(super) type Reply = Result<Json<Value>, ApiError>;
 /// An authenticated request.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
-    /// Has the rights of the caller.
+    /// A client of the cluster with the rights of the caller.
     pub(crate) client: Client,
     pub(crate) query: Query,
     pub(crate) body: Bytes,
@@ -88,7 +88,8 @@ impl Call {
 
     pub(super) fn submitted_schema(&self) -> Result<SubmittedSchema, ApiError> {
         let body: SchemaBody = self.body(codes::INVALID_SCHEMA)?;
-        // Dropping a rule, such as one that encrypts a field, would go unnoticed.
+        // Reject data contracts instead of ignoring them. The client would not notice that a rule,
+        // such as one that encrypts a field, was dropped.
         if body.metadata.iter().chain(&body.rule_set).flatten().any(|(_, value)| value.is_some()) {
             let message = "metadata and ruleSet are not supported: remove them from the request";
             return Err(ApiError::new(codes::INVALID_SCHEMA, message));

@@ -45,7 +45,9 @@ fn has_mode(settings: &SchemaSettings) -> bool {
     settings.mode.is_some()
 }
 
-/// Reads the settings. Fails with `code` for a subject that only inherits what `is_set` checks.
+/// Reads the settings of a subject or of the registry. `is_set` checks for the setting that the
+/// request is about. If the subject only inherits that setting, this fails with `code`, unless the
+/// query has `defaultToGlobal`.
 async fn read(
     call: &Call,
     subject: &Subject,

@@ -4,10 +4,12 @@ use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 use crate::text;
 
-/// A daily schedule, and two hours for the backup itself. The alert `BackupOverdue` has this limit too.
+/// Age of the last backup at which the next one is overdue: a day, plus two hours for the backup
+/// itself. The alert `BackupOverdue` has this limit too.
 pub const OVERDUE_MS: u64 = 26 * 3_600_000;
 
-/// A cluster that never had a backup may not need one, and gets no finding.
+/// Reports that the last backup is overdue. A cluster that never had a backup may not need one, and
+/// gets no finding.
 pub(super) fn finding(views: &Views, now_ms: i64) -> Option<Finding> {
     let last_backup_ms = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
     let age_ms = u64::try_from(now_ms.saturating_sub(last_backup_ms)).ok()?;

@@ -81,7 +81,8 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
 
     let has_kind = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
-    // An isolated node responds to the doctor, so only the nodes know which quorums lack it.
+    // The doctor's own quorum check counts an isolated node as running, because that node responds
+    // to the doctor. In that case, pass on the nodes' reports of missing majorities.
     let lacks_quorums = has_kind("node-isolated") && !has_kind("no-quorum");
     for (problem, reporters) in second.views.reported_problems() {
         let is_needed = lacks_quorums && matches!(problem, Problem::NoMajority { .. });

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use quipu_types::named;
 use serde::{Serialize, Serializer};
 
-/// The severity of a finding.
+/// The severity of a finding. Findings are sorted in the order of the variants, so the most severe
+/// must come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {

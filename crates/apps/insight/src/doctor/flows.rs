@@ -18,7 +18,8 @@ const READS_IN_FLIGHT: usize = 4;
 
 /// Examines the flows of these queues, and reads their histories for at most `timeout`.
 pub async fn findings(client: &Client, queues: &[Status], timeout: Duration) -> Vec<Finding> {
-    // A failed compensation always has a timer, which repeats its alert.
+    // A failed compensation always has a pending timer, which repeats its alert. So only flows
+    // whose timer queue may have records need to be read.
     let names: BTreeSet<&str> = queues
         .iter()
         .filter(|queue| queue.queue.ends_with(".timer"))
@@ -57,7 +58,8 @@ fn failed_compensations(flow: &str, listing: &Listing) -> Option<Finding> {
     Some(Finding::predicate(Severity::Warning, "flow-compensation-failed", place, what, advice))
 }
 
-/// Without an error, the search has taken more than `timeout`.
+/// The finding for a flow that could not be checked. `error` is the cause, or `None` if reading the
+/// flow took longer than `timeout`.
 fn unexamined(flow: &str, error: Option<&Error>, timeout: Duration) -> Finding {
     // It is no fault of the cluster that the caller may not read a flow, or that it was deleted.
     let is_harmless = error.is_some_and(|it| it.is_denied() || it.is_not_found());

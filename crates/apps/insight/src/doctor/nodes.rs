@@ -30,7 +30,8 @@ pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
     findings
 }
 
-/// A revoked certificate can create tokens at a node that lacks the list, and all nodes accept those.
+/// Finds nodes that know fewer revoked certificates than others. At those nodes, a revoked
+/// certificate can still create tokens, which all nodes then accept.
 fn revocations(views: &Views) -> Option<Finding> {
     let counts = views
         .responses

@@ -11,7 +11,8 @@ use crate::text::{counted, duration};
 
 /// How long the queues may delay the diagnosis of a broken cluster.
 const SAMPLE_WAIT: Duration = Duration::from_secs(4);
-/// A shorter wait of a ready record is only a note, because a burst or a deployment causes it.
+/// Age of the oldest ready record at which a finding becomes a warning. A shorter wait is only a
+/// note, because a burst or a deployment can cause it.
 const WAIT_MS_MAX: u64 = 300_000;
 
 /// The kinds of findings, of which there may be one for every queue.
@@ -87,7 +88,8 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
     }
 
     if total.lost > 0 {
-        // The count stays until a reset, so it cannot make the cluster unhealthy.
+        // This is only a note. `lost` stays above 0 until the queue is reset, so a warning would
+        // keep the cluster unhealthy long after the loss.
         add(
             Severity::Note,
             LOST,

@@ -7,11 +7,13 @@ use super::finding::{Finding, Place, Severity};
 use super::groups::STUCK_AFTER_MS;
 use crate::text::{duration, quoted};
 
-/// Flink keeps a transaction open from one checkpoint to the next, which can take minutes. A younger
-/// one is therefore only a note. The alert `TransactionStuck` has this limit too.
+/// Age at which an unfinished transaction is more than a note. Flink keeps a transaction open from
+/// one checkpoint to the next, which can take minutes. The alert `TransactionStuck` has this limit
+/// too.
 const AGE_MS_MAX: u64 = 600_000;
 
-/// Returns none after a failure, because other findings report an outage.
+/// Lists the unfinished transactions. After a failure the list is empty, because other findings
+/// report an outage.
 pub async fn sample(admin: &Admin) -> Vec<Transaction> {
     match tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await {
         Ok(Ok(transactions)) => transactions,

@@ -69,8 +69,9 @@ impl Views {
         }
 
         if views.responses.is_empty() {
-            // No advertised address works, but a bootstrap address does. Its node stays silent,
-            // because clients can neither publish nor read through that address.
+            // No advertised address works, but a bootstrap address did, so use its response. Its
+            // node also stays in `silent`, because clients need the advertised address to publish
+            // and read.
             let view =
                 View { cluster: first_response, clock_ahead_ms: 0, round_trip: Duration::ZERO };
             views.responses.insert(view.cluster.answering_node, view);

@@ -63,7 +63,7 @@ impl Draft {
         NewRecord { topic: topic.into(), partition, key, value, headers, timestamp }
     }
 
-    /// The error is what was expected.
+    /// Sets one field from its JSON. The error describes what was expected instead.
     fn set(&mut self, field: &str, json: &RawValue) -> Result<(), String> {
         match field {
             "key" => self.key = Content::parse(json)?,

@@ -10,7 +10,7 @@ use serde::Serialize;
 pub struct Query {
     pub key: SearchKey,
     pub since: Option<TimestampMs>,
-    /// Empty means all topics.
+    /// The topics to search. An empty list selects all topics.
     pub topics: Vec<String>,
     /// Maximum number of records, including dead letters.
     pub limit: usize,
@@ -27,7 +27,7 @@ pub enum Stop {
 /// Something that could not be read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Problem {
-    /// Such as `partition fees/3` or `group sms`.
+    /// What could not be read, such as `partition fees/3` or `group sms`.
     pub subject: String,
     pub error: String,
 }

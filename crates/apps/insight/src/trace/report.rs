@@ -64,12 +64,15 @@ pub struct Group {
 #[serde(rename_all = "kebab-case")]
 pub enum State {
     DeadLetter,
-    /// Cancelled in a queue, or a dead letter that was not found.
+    /// A queue reports that the event was cancelled or dead-lettered, and the search found no dead
+    /// letter.
     NotHandled,
     Waiting,
-    /// It has left a queue, which no longer knows how.
+    /// A queue has finished with the event, but no longer remembers whether it was handled,
+    /// cancelled or dead-lettered.
     Settled,
-    /// Handled or a dead letter, because not all dead letters could be searched.
+    /// The group has committed an offset beyond the event. Not all dead-letter topics could be
+    /// searched, so it is unknown whether the group handled the event or dead-lettered it.
     Committed,
     Handled,
 }
@@ -80,8 +83,8 @@ pub struct Letter {
     pub partition: u32,
     pub offset: u64,
     pub is_settled: bool,
-    /// Whether it is outside the event's own dead-letter topic, where a user without any right on
-    /// the event may have written it.
+    /// Whether the dead letter is in another topic than `TOPIC.dlq`. Any publisher to that other
+    /// topic could have forged it, even without a permission on the event's topic.
     pub is_unverified: bool,
     pub attempts: Option<u32>,
     pub error: Option<String>,
@@ -155,7 +158,9 @@ impl State {
 }
 
 impl Event {
-    /// What is unusual about the event. `shown` prepares a text that its publisher chose.
+    /// Describes what is unusual about the event. The description quotes untrusted text from the
+    /// event's publisher, which is passed through `sanitize`. The caller must escape that text for
+    /// its output, either in `sanitize` or afterwards.
     pub fn note(&self, shown: impl Fn(&str) -> String) -> String {
         let cause = shown(self.causation_id.as_deref().unwrap_or_default());
 

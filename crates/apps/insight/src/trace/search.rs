@@ -1,7 +1,7 @@
 //! Reads the positions of the groups, searches the partitions, and then queries the queues.
 //!
-//! A worker stores a dead letter before it commits. In this order, an event that is committed and has
-//! no dead letter was therefore handled.
+//! The order matters. A worker stores a dead letter before it commits, so if an event was committed
+//! before the search, the search finds its dead letter. If it finds none, the event was handled.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -162,7 +162,8 @@ impl Layout {
         }
 
         if let Err(error) = layout.write(flags) {
-            // The next attempt would refuse these directories. Some may not have been created.
+            // Remove the new directories, because the next attempt would fail if they exist. Errors
+            // are ignored, since some of them may not have been created.
             for dir in layout.own_dirs() {
                 let _ = std::fs::remove_dir_all(dir);
             }

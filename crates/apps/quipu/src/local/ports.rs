@@ -59,7 +59,7 @@ pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same defaults as in `quipu dev`.
+/// Sets the Kafka settings that `quipu dev` has by default, unless the node has its own values.
 fn put_kafka_defaults(root: &mut toml::Table) -> anyhow::Result<()> {
     for (key, value) in [("create-topics", "true"), ("group-initial-delay", "0s")] {
         if get(root, "kafka", key).is_none() {

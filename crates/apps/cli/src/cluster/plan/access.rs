@@ -46,7 +46,7 @@ fn group_fields(group: &UserGroup) -> (String, Fields) {
 }
 
 fn issuer_fields(issuer: &Issuer) -> (String, Fields) {
-    // Keys and certificates are too long to be shown.
+    // Keys and certificates are too long to print, so compare and show their length and hash.
     let summary = |text: &str| match text.trim() {
         "" => String::new(),
         text => {

@@ -8,7 +8,8 @@ use quipu_workflow::{FlowEvent, Instance, Purpose};
 use crate::parts::Tone;
 use crate::shown;
 
-/// A shorter period is never drawn narrow.
+/// Minimum length of a period without events that the time axis may fold, that is, draw narrower
+/// than to scale.
 const FOLD_MS_MIN: u64 = 10_000;
 
 /// A task, from the time at which it could start until its result, or until now.
@@ -60,7 +61,8 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
     attempts
 }
 
-/// A period without events is drawn narrow if it is longer than a fifth of the whole.
+/// A time axis. It folds a period without events, that is, draws it narrower than to scale, if the
+/// period is longer than a fifth of the whole.
 pub(super) struct Axis {
     /// The position of each time, in percent.
     positions: BTreeMap<i64, f64>,
