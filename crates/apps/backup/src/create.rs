@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const POINTS_MAX: u32 = 10;
 /// Timeout for saving or deleting the progress file at the end of a run. The storage may be the
 /// reason why the run failed, so the wait must be bounded.
-const LAST_SAVE_WAIT: Duration = Duration::from_secs(10);
+const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A complete backup.
 #[derive(Debug)]
@@ -113,10 +113,10 @@ impl<'a> Run<'a> {
         // Both errors can be ignored. If saving the progress file fails, the next run uploads some
         // objects again. If deleting it fails, a later prune deletes it.
         if outcome.is_err() && uploaded.lock().objects > 0 {
-            let _ = tokio::time::timeout(LAST_SAVE_WAIT, self.save_progress()).await;
+            let _ = tokio::time::timeout(LAST_SAVE_TIMEOUT, self.save_progress()).await;
         } else {
             let deletion = repository.delete(Folder::Unfinished, run);
-            let _ = tokio::time::timeout(LAST_SAVE_WAIT, deletion).await;
+            let _ = tokio::time::timeout(LAST_SAVE_TIMEOUT, deletion).await;
         }
         outcome
     }

@@ -179,4 +179,4 @@ fn flatten(prefix: &str, value: &serde_json::Value) -> Vec<Vec<String>> {
 }
 
 /// How long deliveries may take after the last record was sent.
-pub(super) const DRAIN_WAIT: Duration = Duration::from_secs(120);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);

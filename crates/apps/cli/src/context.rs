@@ -17,7 +17,7 @@ use crate::output;
 /// The address on which `dev` and a standalone `serve` listen.
 const DEFAULT_SERVERS: &str = "127.0.0.1:9192";
 /// Timeout for checking whether the cluster of a context responds.
-const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -130,8 +130,8 @@ fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
             .clone()
             .target()
             .builder(crate::connect::SERVICE)
-            .connect_timeout(PROBE_WAIT)
-            .request_timeout(PROBE_WAIT);
+            .connect_timeout(PROBE_TIMEOUT)
+            .request_timeout(PROBE_TIMEOUT);
         match crate::connect::block_on(async { Ok(builder.connect().await) })? {
             Ok(client) => entry.cluster_id = client.cluster_id(),
             Err(error @ quipu_client::Error::Invalid(_)) => {
@@ -192,7 +192,7 @@ pub fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> {
 /// Whether a context exists and its first address accepts connections.
 pub fn is_in_use(name: &str) -> bool {
     first_address(name)
-        .is_some_and(|address| TcpStream::connect_timeout(&address, PROBE_WAIT).is_ok())
+        .is_some_and(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
 }
 
 /// `None` if the context cannot be read or resolved, so that no command could use it either.

@@ -21,7 +21,7 @@ use quipu_insight::doctor::builds::Builds;
 pub type ExamineDir = fn(&Path, bool) -> anyhow::Result<Vec<Finding>>;
 
 /// How long the histories of flows are searched for failed compensations.
-const FLOWS_WAIT: std::time::Duration = std::time::Duration::from_secs(30);
+const FLOWS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: &DoctorArgs, examine_dir: ExamineDir) -> anyhow::Result<()> {
@@ -69,7 +69,8 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
             findings.extend(nodes::mixed_builds(&second.views, &builds));
             findings.extend(kafka::findings(&second.views).await);
             let flow_findings =
-                quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await;
+                quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_TIMEOUT)
+                    .await;
             findings.extend(flow_findings);
             findings.sort_by_key(|it| it.severity);
             Ok(findings)
@@ -83,5 +84,5 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
 
 async fn connect(target: &connect::Target) -> quipu_client::Result<Client> {
     let builder = target.builder("quipu-doctor");
-    builder.connect_timeout(NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
+    builder.connect_timeout(NODE_WAIT).request_timeout(views::CLUSTER_TIMEOUT).connect().await
 }

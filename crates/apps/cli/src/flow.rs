@@ -143,7 +143,7 @@ async fn list_flows(global: &Global) -> anyhow::Result<()> {
         vec![
             summary.flow.clone(),
             optional(summary.tasks(|count| count.to_string())),
-            summary.state.word().to_owned(),
+            summary.state.label().to_owned(),
         ]
     })
 }

@@ -20,7 +20,7 @@ use target::Target;
 /// How many records may be unacknowledged, and so may be stored twice after a failure.
 const IN_FLIGHT_MAX: usize = 10_000;
 /// How long an import that stops waits for the records in flight.
-const CLOSE_WAIT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `quipu import`.
 pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
@@ -176,7 +176,7 @@ impl Import {
     /// Closes the producer, and counts the records from `next_line` on that may be stored.
     async fn close_and_count_stored(&mut self) -> usize {
         // The deliveries report these errors again.
-        let _ = self.producer.close(CLOSE_WAIT).await;
+        let _ = self.producer.close(CLOSE_TIMEOUT).await;
         let _ = self.wait_for_deliveries(0).await;
 
         let mut count = 0;

@@ -16,7 +16,7 @@ use crate::output::optional;
 use crate::{connect, output, waiting};
 
 /// How long a node may take to describe its replica.
-const REPLICA_WAIT: Duration = Duration::from_secs(4);
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
@@ -125,9 +125,11 @@ async fn fetch_progress(admin: &Admin, topic: &str, index: u32) -> anyhow::Resul
 
     let requests = partition.replicas.iter().map(|node| async move {
         let request = admin.describe_replica(NodeId::new(*node), topic, index);
-        let response = match tokio::time::timeout(REPLICA_WAIT, request).await {
+        let response = match tokio::time::timeout(REPLICA_TIMEOUT, request).await {
             Ok(response) => response.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no response within {REPLICA_WAIT:?}; check that it is running")),
+            Err(_) => {
+                Err(format!("no response within {REPLICA_TIMEOUT:?}; check that it is running"))
+            }
         };
         (*node, response)
     });

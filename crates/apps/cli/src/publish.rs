@@ -16,7 +16,7 @@ use quipu_client::{
 use quipu_events::{HANDLED_BY, add_envelope};
 use quipu_insight::decode::Decoder;
 use quipu_insight::document::Draft;
-use quipu_insight::encode::{EncodeError, Encoder, OPTIONAL_WAIT};
+use quipu_insight::encode::{EncodeError, Encoder, OPTIONAL_SCHEMA_TIMEOUT};
 use quipu_types::queue::TYPE_HEADER;
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
@@ -211,9 +211,10 @@ impl Template {
         }
         headers.extend_from_slice(&self.headers);
 
-        self.encoder = Encoder::choose(&Decoder::new(client), &self.topic, &headers, OPTIONAL_WAIT)
-            .await
-            .map_err(with_exit_code)?;
+        self.encoder =
+            Encoder::choose(&Decoder::new(client), &self.topic, &headers, OPTIONAL_SCHEMA_TIMEOUT)
+                .await
+                .map_err(with_exit_code)?;
         if self.encoder.is_unconfirmed() {
             output::note(
                 "warning: the schema registry does not respond, so no schema is looked up",

@@ -180,7 +180,7 @@ pub(crate) fn header() -> Vec<&'static str> {
 }
 
 pub(crate) fn row(queue: &Status) -> Vec<String> {
-    let mut row = [&*queue.queue, &queue.topic, queue.state.word()].map(str::to_owned).to_vec();
+    let mut row = [&*queue.queue, &queue.topic, queue.state.label()].map(str::to_owned).to_vec();
     for cell in cells(&queue.total) {
         // The totals are unknown while a partition is unavailable.
         row.push(if queue.unavailable.is_empty() { cell } else { "-".to_owned() });
@@ -216,7 +216,7 @@ fn print_section(header: &[&str], rows: Vec<Vec<String>>) -> anyhow::Result<()> 
 }
 
 fn print_tables(queue: &Status) -> anyhow::Result<()> {
-    let state = queue.state.word();
+    let state = queue.state.label();
     let unsettled = queue.unsettled();
     output::line(&format!(
         "queue {}   topic {}   {state}   {unsettled}",
@@ -225,7 +225,7 @@ fn print_tables(queue: &Status) -> anyhow::Result<()> {
     for finding in findings(queue) {
         output::note(&format!(
             "{}: the queue {}; {}",
-            finding.severity.word(),
+            finding.severity.label(),
             finding.what,
             finding.advice
         ));

@@ -48,7 +48,7 @@ const OUTPUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a printed event may remain unread. A worker at the other end of a pipe may be slow.
 const UNREAD_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for the final acknowledgements.
-const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads as a member of a group, until the count or the end is reached, or Ctrl-C.
 fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Result<()> {
@@ -83,7 +83,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
         let print_result = print_messages(&printer, &mut consumer, args.count, end).await;
         // Always leave cleanly, so that printed events are not delivered again and other members
         // need not wait for this member's session to time out.
-        let shutdown_result = consumer.shutdown(SHUTDOWN_WAIT).await;
+        let shutdown_result = consumer.shutdown(SHUTDOWN_TIMEOUT).await;
         print_result?;
         Ok(shutdown_result?)
     })

@@ -63,7 +63,7 @@ impl Tone {
 pub(crate) fn handling(state: State) -> Markup {
     let is_good = matches!(state, State::Handled | State::Committed);
     let tone = if is_good { Tone::Good } else { Tone::Note };
-    tone.status(state.word())
+    tone.status(state.label())
 }
 
 /// The title of a page, its command and its buttons. `parent` is the list that it belongs to.

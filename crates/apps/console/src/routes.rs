@@ -15,7 +15,7 @@ use crate::viewer::{Reply, Viewer};
 use crate::{Console, assets, changes, layout, login, pages, parts};
 
 /// How long a page may take. A change is never cut short.
-const PAGE_WAIT: Duration = Duration::from_secs(15);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 type Handler = for<'v> fn(&'v Viewer) -> LocalBoxFuture<'v, Result<Reply>>;
 
@@ -167,10 +167,10 @@ async fn handle(exchange: &Exchange, viewer: &mut Viewer) -> Result<Reply> {
     if viewer.is_post {
         return handler(viewer).await;
     }
-    tokio::time::timeout(PAGE_WAIT, handler(viewer)).await.unwrap_or_else(|_| {
+    tokio::time::timeout(PAGE_TIMEOUT, handler(viewer)).await.unwrap_or_else(|_| {
         Err(Problem::new(
             ErrorCode::DeadlineExceeded,
-            format!("the cluster did not respond within {PAGE_WAIT:?}"),
+            format!("the cluster did not respond within {PAGE_TIMEOUT:?}"),
         ))
     })
 }

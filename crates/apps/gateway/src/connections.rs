@@ -15,7 +15,7 @@ use quipu_connections::{Connection, ConnectionHandle, Port, ResponseBody};
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_tls::Encryption;
 
-use crate::limits::{HEAD_BYTES_MAX, HEAD_WAIT, STOP_WAIT};
+use crate::limits::{HEAD_BYTES_MAX, HEAD_TIMEOUT, STOP_TIMEOUT};
 
 /// The remote end of a connection.
 #[derive(Clone)]
@@ -80,7 +80,7 @@ async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGro
     let mut serving = Box::pin(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_WAIT)
+            .header_read_timeout(HEAD_TIMEOUT)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), respond),
     );
@@ -88,6 +88,6 @@ async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGro
     if stopping.run_until_cancelled(&mut serving).await.is_none() {
         serving.as_mut().graceful_shutdown();
         // A request that takes longer ends with its connection.
-        let _ = tokio::time::timeout(STOP_WAIT, serving).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, serving).await;
     }
 }

@@ -84,8 +84,8 @@ impl Gateway {
 
         tasks.spawn("sessions", OnExit::StopNode, async move {
             loop {
-                tokio::time::sleep(limits::SWEEP_INTERVAL).await;
-                sessions.sweep();
+                tokio::time::sleep(limits::CLEANUP_INTERVAL).await;
+                sessions.clean_up();
             }
         });
     }

@@ -19,16 +19,16 @@ pub(crate) const LIST_BYTES_MAX: usize = MEMORY_BYTES - 2 * BODY_BYTES_MAX;
 /// Maximum size of a token or a JWT. All headers of a call to the node must fit into 16 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 15 << 10;
 /// Timeout for the head of a request, which also closes idle connections.
-pub(crate) const HEAD_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the body of a request.
-pub(crate) const BODY_WAIT: Duration = Duration::from_secs(30);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a call to the cluster, including retries.
-pub(crate) const CALL_WAIT: Duration = Duration::from_secs(25);
-/// Timeout of the HTTP port's calls to the cluster, except for publishing, which has [`CALL_WAIT`].
-/// It is long enough for a leader election.
-pub(crate) const CLUSTER_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+/// Timeout of the HTTP port's calls to the cluster, except for publishing, which has
+/// [`CALL_TIMEOUT`]. It is long enough for a leader election.
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the requests in progress may take when the node stops.
-pub(crate) const STOP_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of records in a request or a response of `/v1`.
 pub(crate) const RECORDS_MAX: usize = 1_000;
@@ -53,8 +53,8 @@ pub(crate) const TASKS_MAX: usize = 64;
 /// bounds its memory.
 pub(crate) const INSTANCES_MAX: usize = 8;
 /// Maximum number of flows whose definitions a session caches. The cache is cleared every
-/// [`SWEEP_INTERVAL`].
-pub(crate) const FLOWS_MAX: usize = 32;
+/// [`CLEANUP_INTERVAL`].
+pub(crate) const CACHED_FLOWS_MAX: usize = 32;
 /// How long a stream of server-sent events may be silent before a comment is sent. It is below the
 /// idle timeouts of common proxies.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -77,10 +77,10 @@ pub(crate) struct Resources {
     pub(crate) bytes: usize,
 }
 /// The limits for all callers of the HTTP port together.
-pub(crate) const PORT: Resources =
+pub(crate) const PORT_BUDGET: Resources =
     Resources { sessions: 200, jobs: 64, cores: 2, bytes: 256 << 20 };
-/// The limits for one principal, so that it cannot use up [`PORT`] alone.
-pub(crate) const PRINCIPAL: Resources =
+/// The limits for one principal, so that it cannot use up [`PORT_BUDGET`] alone.
+pub(crate) const PRINCIPAL_BUDGET: Resources =
     Resources { sessions: 10, jobs: 16, cores: 1, bytes: 64 << 20 };
 /// Maximum number of requests of one session that wait for events concurrently. This many calls fit
 /// into one connection to each node.
@@ -91,15 +91,15 @@ pub(crate) const ADDRESSES_MAX: usize = 4;
 /// Maximum number of logins from one client address that are checked concurrently.
 pub(crate) const LOGINS_MAX: usize = 4;
 /// Maximum number of results of permission checks that a session caches. The cache is cleared every
-/// [`SWEEP_INTERVAL`].
-pub(crate) const VERDICTS_MAX: usize = 100;
+/// [`CLEANUP_INTERVAL`].
+pub(crate) const CACHED_PERMISSIONS_MAX: usize = 100;
 /// How often idle sessions are closed, and the caches of the other sessions are cleared.
-pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a session stays open without a request.
-pub(crate) const IDLE_WAIT: Duration = Duration::from_secs(60);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The buffer of a session's producer, which fits the largest record.
 pub(crate) const PRODUCER_BYTES: usize = 16 << 20;
 /// How often a session's client refreshes its metadata of topics. It is short because, after
 /// partitions are added, two gateways may send one key to different partitions until both have
 /// refreshed.
-pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(1);

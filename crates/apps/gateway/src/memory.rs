@@ -9,7 +9,7 @@ use futures::StreamExt;
 use quipu_client::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{BODY_BYTES_MAX, BODY_WAIT, SMALL_BODY_BYTES_MAX};
+use crate::limits::{BODY_BYTES_MAX, BODY_TIMEOUT, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 
 /// Nested budgets, the outermost first. Each has one permit per byte.
@@ -39,9 +39,9 @@ impl Memory {
     /// Reads the body of a request. Memory is reserved as the bytes arrive, so a declared length
     /// reserves nothing. `remedy` is the advice for a body that is too large.
     pub(crate) async fn read(&self, body: Body, remedy: &str) -> Result<Bytes> {
-        let reading = tokio::time::timeout(BODY_WAIT, self.collect(body, Some(remedy)));
+        let reading = tokio::time::timeout(BODY_TIMEOUT, self.collect(body, Some(remedy)));
         reading.await.unwrap_or_else(|_| {
-            let message = format!("the body did not arrive within {} s", BODY_WAIT.as_secs());
+            let message = format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs());
             Err(Problem::new(ErrorCode::DeadlineExceeded, message)
                 .status(StatusCode::REQUEST_TIMEOUT))
         })

@@ -12,7 +12,7 @@ use tokio::sync::OnceCell;
 use tonic::codegen::Service;
 
 use crate::error_map::{ApiError, codes};
-use crate::limits::CALL_WAIT;
+use crate::limits::CALL_TIMEOUT;
 
 /// The node that handles the gateway's requests.
 pub(crate) struct Node {
@@ -27,7 +27,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn new(builder: ClientBuilder) -> Self {
         Self {
-            builder: builder.request_timeout(CALL_WAIT),
+            builder: builder.request_timeout(CALL_TIMEOUT),
             channel: OnceCell::new(),
             by_id_channel: OnceCell::new(),
         }

@@ -26,8 +26,9 @@ use tokio::time::Instant;
 use tonic::codegen::Service;
 
 use crate::limits::{
-    ADDRESSES_MAX, CALL_WAIT, CLUSTER_WAIT, FLOWS_MAX, IDLE_WAIT, LOGINS_MAX, PORT, PRINCIPAL,
-    PRODUCER_BYTES, REFRESH_INTERVAL, STREAMS_MAX, VERDICTS_MAX,
+    ADDRESSES_MAX, CACHED_FLOWS_MAX, CACHED_PERMISSIONS_MAX, CALL_TIMEOUT, CLUSTER_TIMEOUT,
+    IDLE_TIMEOUT, LOGINS_MAX, METADATA_REFRESH_INTERVAL, PORT_BUDGET, PRINCIPAL_BUDGET,
+    PRODUCER_BYTES, STREAMS_MAX,
 };
 use crate::problem::{Problem, Result};
 use crate::share::Share;
@@ -43,7 +44,7 @@ pub struct Session {
     pub(crate) share: Share,
     streams: Arc<Semaphore>,
     /// Recent results of [`Self::may`].
-    verdicts: Mutex<HashMap<String, bool>>,
+    permissions: Mutex<HashMap<String, bool>>,
     flows: Mutex<HashMap<String, Flow>>,
 }
 
@@ -74,7 +75,7 @@ impl Session {
             return true;
         }
 
-        if let Some(is_allowed) = self.verdicts.lock().get(permission) {
+        if let Some(is_allowed) = self.permissions.lock().get(permission) {
             return *is_allowed;
         }
         let Ok(verdict) = self.client.admin().test_access(None, permission).await else {
@@ -82,9 +83,9 @@ impl Session {
             return true;
         };
 
-        let mut verdicts = self.verdicts.lock();
-        if verdicts.len() < VERDICTS_MAX {
-            verdicts.insert(permission.to_owned(), verdict.is_allowed);
+        let mut permissions = self.permissions.lock();
+        if permissions.len() < CACHED_PERMISSIONS_MAX {
+            permissions.insert(permission.to_owned(), verdict.is_allowed);
         }
         verdict.is_allowed
     }
@@ -92,7 +93,7 @@ impl Session {
     /// The schemas for an event. Fails if it is unknown whether the topic has one, because its readers
     /// could not read plain JSON then.
     pub async fn encoder(&self, topic: &str, headers: &[RecordHeader]) -> Result<Encoder> {
-        let encoder = Encoder::choose(&self.decoder, topic, headers, CLUSTER_WAIT).await?;
+        let encoder = Encoder::choose(&self.decoder, topic, headers, CLUSTER_TIMEOUT).await?;
         if encoder.is_unconfirmed() {
             let detail = "cannot find out whether the topic has a schema: retry later, or publish with encode=false";
             return Err(Problem::new(ErrorCode::ControllerUnavailable, detail));
@@ -104,7 +105,7 @@ impl Session {
     pub fn flow(&self, name: &str) -> Result<Flow> {
         Flow::check_name(name)?;
         let mut flows = self.flows.lock();
-        if flows.len() >= FLOWS_MAX && !flows.contains_key(name) {
+        if flows.len() >= CACHED_FLOWS_MAX && !flows.contains_key(name) {
             flows.clear();
         }
         let flow = flows
@@ -171,7 +172,8 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn new(builder: ClientBuilder) -> Self {
-        let builder = builder.request_timeout(CLUSTER_WAIT).metadata_refresh(REFRESH_INTERVAL);
+        let builder =
+            builder.request_timeout(CLUSTER_TIMEOUT).metadata_refresh(METADATA_REFRESH_INTERVAL);
         Self {
             builder,
             transport: OnceCell::new(),
@@ -239,15 +241,20 @@ impl Sessions {
             .entry(identity.principal.clone())
             .or_insert_with(|| self.share.for_principal())
             .clone();
-        evict(&mut open, &has_same_principal, PRINCIPAL.sessions, "credentials of this principal")?;
-        evict(&mut open, &|_| true, PORT.sessions, "credentials")?;
+        evict(
+            &mut open,
+            &has_same_principal,
+            PRINCIPAL_BUDGET.sessions,
+            "credentials of this principal",
+        )?;
+        evict(&mut open, &|_| true, PORT_BUDGET.sessions, "credentials")?;
 
         let session = Arc::new(Session {
             producer: client
                 .producer()
                 .linger(std::time::Duration::ZERO)
                 .buffer_bytes(PRODUCER_BYTES)
-                .delivery_timeout(CALL_WAIT)
+                .delivery_timeout(CALL_TIMEOUT)
                 .build()?,
             dead_letters: DeadLetterWriter::new(&client)?,
             decoder: Decoder::new(&client),
@@ -255,7 +262,7 @@ impl Sessions {
             identity,
             share,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            verdicts: <_>::default(),
+            permissions: <_>::default(),
             flows: <_>::default(),
         });
         open.insert(key, Entry { session: Arc::clone(&session), used_at: Instant::now() });
@@ -283,7 +290,7 @@ impl Sessions {
             semaphore
         };
 
-        match tokio::time::timeout(CLUSTER_WAIT / 2, semaphore.acquire_owned()).await {
+        match tokio::time::timeout(CLUSTER_TIMEOUT / 2, semaphore.acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(too_many(LOGINS_MAX, "logins from this address")),
         }
@@ -295,15 +302,15 @@ impl Sessions {
     }
 
     /// Closes the sessions that are no longer used, and clears the caches of the others.
-    pub(crate) fn sweep(&self) {
+    pub(crate) fn clean_up(&self) {
         self.shares.lock().retain(|_, share| share.is_used());
 
         let mut open = self.open.lock();
         for entry in open.values() {
-            entry.session.verdicts.lock().clear();
+            entry.session.permissions.lock().clear();
             entry.session.flows.lock().clear();
         }
-        open.retain(|_, entry| !entry.is_idle() || entry.used_at.elapsed() < IDLE_WAIT);
+        open.retain(|_, entry| !entry.is_idle() || entry.used_at.elapsed() < IDLE_TIMEOUT);
     }
 
     async fn builder_for(

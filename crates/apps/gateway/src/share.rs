@@ -7,7 +7,7 @@ use futures::future::LocalBoxFuture;
 use quipu_client::{Effect, ErrorCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{CALL_WAIT, PORT, PRINCIPAL, Resources};
+use crate::limits::{CALL_TIMEOUT, PORT_BUDGET, PRINCIPAL_BUDGET, Resources};
 use crate::memory::Memory;
 use crate::problem::{Problem, Result};
 
@@ -23,11 +23,11 @@ pub(crate) struct Share {
 
 impl Share {
     pub(crate) fn of_port() -> Self {
-        Self::default().part(&PORT)
+        Self::default().part(&PORT_BUDGET)
     }
 
     pub(crate) fn for_principal(&self) -> Self {
-        self.part(&PRINCIPAL)
+        self.part(&PRINCIPAL_BUDGET)
     }
 
     /// Whether a clone or a job exists.
@@ -52,7 +52,7 @@ impl Share {
         job: impl FnOnce() -> LocalBoxFuture<'static, Result<T>> + Send + 'static,
     ) -> Result<T> {
         let job_permits =
-            tokio::time::timeout(CALL_WAIT, acquire(&self.jobs)).await.map_err(|_| {
+            tokio::time::timeout(CALL_TIMEOUT, acquire(&self.jobs)).await.map_err(|_| {
                 Problem::new(
                     ErrorCode::Overloaded,
                     "too many reads are in progress at this node: retry later",
@@ -110,7 +110,7 @@ mod tests {
         let busy = port.for_principal();
         let other = port.for_principal();
         let (releases, waits): (Vec<_>, Vec<_>) =
-            (0..2 * PORT.jobs).map(|_| mpsc::channel::<()>()).unzip();
+            (0..2 * PORT_BUDGET.jobs).map(|_| mpsc::channel::<()>()).unzip();
         let compute = |wait: mpsc::Receiver<()>| {
             busy.run(|| {
                 Box::pin(async move {

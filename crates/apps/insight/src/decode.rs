@@ -20,7 +20,7 @@ use crate::subjects::Subjects;
 const SCHEMAS_MAX: usize = 100;
 /// Estimated memory of schemas above which one [`Decoder::resolve`] loads no more of them.
 const SCHEMA_BYTES_MAX: usize = 64 << 20;
-const RESOLVE_WAIT: Duration = Duration::from_secs(5);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failed lookup is not repeated.
 const MISS_LIFETIME: Duration = Duration::from_secs(10);
 
@@ -71,7 +71,7 @@ impl Decoder {
 
     /// Fetches and compiles the schemas that the records name, those of values first. Cancel-safe.
     pub async fn resolve(&self, records: &[Record]) -> Resolved {
-        let deadline = Instant::now() + RESOLVE_WAIT;
+        let deadline = Instant::now() + RESOLVE_TIMEOUT;
         let mut schemas = HashMap::new();
         let mut total_bytes = 0;
 
@@ -100,7 +100,7 @@ impl Decoder {
         let why = match timeout_at(deadline, self.compiler.get(key)).await {
             Ok(Ok(compiled)) => return Ok(compiled),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("the schema was not loaded within {RESOLVE_WAIT:?}"),
+            Err(_) => format!("the schema was not loaded within {RESOLVE_TIMEOUT:?}"),
         };
         self.misses.insert_small(key, why.clone());
         Err(why)

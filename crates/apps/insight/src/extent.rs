@@ -19,7 +19,7 @@ pub const PARTITIONS_MAX: usize = 256;
 /// How much one read may hold, beyond its last record.
 pub const READ_BYTES_MAX: usize = 4 << 20;
 /// How long a read waits for a partition's leader.
-const LEADER_WAIT: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fetch requests this much for each wanted record, up to `FETCH_RECORDS_MAX` records.
 const FETCH_BYTES_PER_RECORD: usize = 1 << 10;
 const FETCH_RECORDS_MAX: usize = 1 << 10;
@@ -258,7 +258,7 @@ impl Extent {
             .client
             .reader(&self.topic)
             .partitions([partition])
-            .give_up_after(LEADER_WAIT)
+            .give_up_after(LEADER_TIMEOUT)
             .from(Start::Offset(range.start))
             .until(End::Offset(range.end))
             .buffer_bytes(1)

@@ -255,7 +255,7 @@ impl State {
         self.min(Self::AwaitsTransaction)
     }
 
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Full => "full",
             Self::NoReceiver => "no receiver",

@@ -15,7 +15,7 @@ use crate::named::text;
 const CHOICE_LIFETIME: Duration = Duration::from_secs(5);
 /// How long a publisher waits for the registry if the topic does not validate its events. The wait
 /// is short, because that topic accepts events even while the metadata group has no leader.
-pub const OPTIONAL_WAIT: Duration = Duration::from_secs(3);
+pub const OPTIONAL_SCHEMA_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why an event cannot be encoded. Nothing was published.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -100,7 +100,7 @@ impl Subjects {
         }
 
         let earlier_choice = self.choices.last_known(&kind).filter(|it| !it.is_unconfirmed);
-        let wait = if earlier_choice.is_some() { OPTIONAL_WAIT } else { wait };
+        let wait = if earlier_choice.is_some() { OPTIONAL_SCHEMA_TIMEOUT } else { wait };
         let lookup = Box::pin(self.look_up(&kind, is_validated));
         let choice = if is_validated && !names_schema {
             lookup.await?

@@ -15,7 +15,7 @@ pub const POINTS: usize = SUMMARY_POINTS;
 /// The maximum number of topics, and of groups, that [`Summary::named`] accepts.
 pub const NAMED_MAX: usize = SUMMARY_NAMES_MAX;
 /// How long a node may take to respond.
-const WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// [`POINTS`] values, oldest first, in which `None` is an unknown value. The list is empty if the
 /// series was not requested.
@@ -110,7 +110,7 @@ impl Summary {
     }
 
     async fn query(client: &Client, request: SummaryRequest) -> Result<Self> {
-        let (responses, silent) = client.admin().summaries(request, WAIT).await?;
+        let (responses, silent) = client.admin().summaries(request, RESPONSE_TIMEOUT).await?;
         Ok(Self { silent, ..Self::merge(responses) })
     }
 

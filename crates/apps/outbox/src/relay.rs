@@ -31,7 +31,7 @@ const REMINDER: Duration = Duration::from_secs(30);
 /// part of [`TOTAL_BYTES`].
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the rows in flight may delay a stop.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many row numbers below the highest scanned one each scan reads again. A row can commit after
 /// rows with higher numbers, and would otherwise wait for the sweep to find it.
 const OVERLAP: i64 = 500;
@@ -79,7 +79,7 @@ pub async fn run(
     let deadline = async {
         stop.await;
         is_stopping.set(true);
-        sleep(STOP_WAIT).await;
+        sleep(STOP_TIMEOUT).await;
     };
 
     tokio::select! {

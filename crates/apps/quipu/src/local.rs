@@ -19,9 +19,9 @@ use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
 use quipu_cli::{connect, context, output};
 
 /// How long a node may take to become ready.
-const READY_WAIT: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to stop.
-const STOP_WAIT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: LocalVerb) -> anyhow::Result<()> {
@@ -192,7 +192,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
     let nodes: Vec<u64> = layout.members().map(|node| node.id).collect();
     let mut last_problem = "no response yet".to_owned();
 
-    while started_at.elapsed() < READY_WAIT {
+    while started_at.elapsed() < READY_TIMEOUT {
         for node in layout.members().filter(|node| process::find(node).is_none()) {
             // A removed node exits on its own.
             connect::block_on(removed::record(layout))?;
@@ -214,7 +214,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
         }
         process::poll_pause();
     }
-    Err(anyhow::anyhow!("the cluster was not ready after {READY_WAIT:?}: {last_problem}"))
+    Err(anyhow::anyhow!("the cluster was not ready after {READY_TIMEOUT:?}: {last_problem}"))
 }
 
 /// Checks the cluster once. Returns early if a process exits, because the client would keep
@@ -264,10 +264,10 @@ fn stop(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for a node that got SIGTERM at `started_at`, and kills it after [`STOP_WAIT`].
+/// Waits for a node that got SIGTERM at `started_at`, and kills it after [`STOP_TIMEOUT`].
 fn wait_stopped(node: &Node, started_at: Instant) -> anyhow::Result<()> {
     while process::find(node).is_some() {
-        if started_at.elapsed() > STOP_WAIT {
+        if started_at.elapsed() > STOP_TIMEOUT {
             output::note(&format!("node {} did not stop in time and is killed", node.id));
             process::kill(node)?;
         }

@@ -20,8 +20,8 @@ use crate::webhook::Webhook;
 
 /// How long the sinks may take to finish after a request to stop. It is less than the 30 s after
 /// which Kubernetes kills the process.
-const STOP_WAIT: Duration = Duration::from_secs(25);
-const LEAVE_WAIT: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sinks of a file, on one cluster.
 pub struct Sinks {
@@ -60,7 +60,7 @@ impl Sinks {
             let _stops_others = self.stop.clone().drop_guard();
             let overdue = async {
                 self.stop.cancelled().await;
-                sleep(STOP_WAIT).await;
+                sleep(STOP_TIMEOUT).await;
             };
             let sink = source.name().to_owned();
             tokio::select! {
@@ -135,6 +135,6 @@ async fn in_group(
     let mut consumer = source.consumer().join().await?;
     source.record_join(consumer.state());
     let result = work(&mut consumer).await;
-    let shutdown_result = consumer.shutdown(LEAVE_WAIT).await.map_err(Cause::from);
+    let shutdown_result = consumer.shutdown(LEAVE_TIMEOUT).await.map_err(Cause::from);
     result.and(shutdown_result)
 }

@@ -97,7 +97,7 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
     let topics: Vec<_> = plan
         .topics
         .iter()
-        .filter(|topic| groups(topic).contains(GROUP))
+        .filter(|topic| group_names(topic).contains(GROUP))
         .map(|topic| topic.name.clone())
         .collect();
     if topics.is_empty() || (plan.request.offset_gap == 0 && plan.erasures.is_empty()) {
@@ -202,13 +202,13 @@ fn row(topic: &PlannedTopic) -> Vec<String> {
         topic.replication.to_string(),
         offsets.sum::<u128>().to_string(),
         bytes(saved.bytes()),
-        groups(topic).len().to_string(),
+        group_names(topic).len().to_string(),
         saved.queues.len().to_string(),
         retention,
     ]
 }
 
-fn groups(topic: &PlannedTopic) -> BTreeSet<&str> {
+fn group_names(topic: &PlannedTopic) -> BTreeSet<&str> {
     topic
         .saved
         .partitions
@@ -261,7 +261,7 @@ fn document(plan: &Plan, dry_run: bool) -> Value {
             "bytes": topic.saved.bytes(),
             "retention_ms": topic.retention_ms,
             "expired_percent": topic.expired_percent,
-            "groups": groups(topic),
+            "groups": group_names(topic),
             "queues": topic.saved.queues,
             "partitions": Vec::from_iter(partitions),
         })

@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::DRAIN_WAIT;
+use super::DRAIN_TIMEOUT;
 use super::nodes::{self, Counters};
 use super::reading::{Reading, header_value};
 
@@ -141,7 +141,7 @@ pub(super) async fn run(
 
     // The send fails if there is no reader, or if it has failed, which is reported below.
     let _ = published.send(());
-    let read = tokio::time::timeout(DRAIN_WAIT, readers.join_next()).await;
+    let read = tokio::time::timeout(DRAIN_TIMEOUT, readers.join_next()).await;
     if let Some(latency_us) = read.context("read the remaining records")? {
         total.end_to_end_us = Some(latency_us??);
     }
@@ -227,7 +227,7 @@ async fn produce(
     drop(sender);
     // The result can be ignored, because each failure is counted when its delivery is awaited.
     let _ = producer.flush().await;
-    let joined = tokio::time::timeout(DRAIN_WAIT, counting).await.context("drain")?;
+    let joined = tokio::time::timeout(DRAIN_TIMEOUT, counting).await.context("drain")?;
     let mut outcome = joined??;
     outcome.lag_us = lag_us;
     producer.close(Duration::from_secs(10)).await?;

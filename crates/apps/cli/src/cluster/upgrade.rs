@@ -113,11 +113,11 @@ async fn finalize(global: &Global, admin: &Admin, args: FinalizeArgs) -> anyhow:
     let preview = admin.preview_finalize_level(args.level).await?;
     if preview.before == preview.level {
         output::note(&format!("the cluster is finalized at level {}: no change", preview.level));
-        return shown(global, preview);
+        return print_level(global, preview);
     }
     if args.dry_run {
         output::note("nothing was changed (--dry-run)");
-        return shown(global, preview);
+        return print_level(global, preview);
     }
 
     let before = preview.before;
@@ -133,10 +133,10 @@ async fn finalize(global: &Global, admin: &Admin, args: FinalizeArgs) -> anyhow:
 
     let finalized = admin.finalize_level(Some(level)).await?;
     output::note(&format!("the cluster is finalized at level {}", finalized.level));
-    shown(global, finalized)
+    print_level(global, finalized)
 }
 
-fn shown(global: &Global, finalized: quipu_client::FinalizedLevel) -> anyhow::Result<()> {
+fn print_level(global: &Global, finalized: quipu_client::FinalizedLevel) -> anyhow::Result<()> {
     match global.output {
         Format::Json => output::json(&finalized),
         Format::Raw => output::line(&finalized.level.to_string()),

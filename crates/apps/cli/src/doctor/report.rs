@@ -64,7 +64,7 @@ fn lines(findings: &[Finding]) -> Vec<String> {
     let mut lines = Vec::new();
     for alike in findings.chunk_by(|one, next| one.advice == next.advice) {
         for Finding { severity, place, what, .. } in alike {
-            lines.push(format!("{:<8} {place}: {what}", severity.word()));
+            lines.push(format!("{:<8} {place}: {what}", severity.label()));
         }
         lines.push(format!("         -> {}", alike[0].advice));
     }

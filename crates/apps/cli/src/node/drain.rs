@@ -37,9 +37,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const LOOKUP_PAUSE: Duration = Duration::from_secs(2);
 /// How long the queried node must be cut off from the majority before `--wait-until-safe` takes the
 /// majority for lost. It is also the timeout of each request.
-const MAJORITY_WAIT: Duration = Duration::from_secs(10);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the leaderships to move. It is longer than any `cluster.dns-cache-time`.
-const HANDOVER_WAIT: Duration = Duration::from_secs(180);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Runs the subcommand.
 pub(super) async fn run(
@@ -196,7 +196,7 @@ impl Drain<'_> {
 
     /// Returns `None` if no node responds, and the arguments accept that.
     async fn connect(&self, target: &Target) -> anyhow::Result<Option<Admin>> {
-        let mut builder = target.builder(SERVICE).request_timeout(MAJORITY_WAIT);
+        let mut builder = target.builder(SERVICE).request_timeout(MAJORITY_TIMEOUT);
         if self.args.local {
             let (bootstrap, transport) = builder.prepare().await?;
             let address = bootstrap.addresses().first().context("the node has no address")?;
@@ -229,8 +229,8 @@ impl Drain<'_> {
             return Some(reason);
         }
 
-        let is_majority_lost =
-            cluster.is_isolated && (!wait_until_safe || majority_seen_at.elapsed() > MAJORITY_WAIT);
+        let is_majority_lost = cluster.is_isolated
+            && (!wait_until_safe || majority_seen_at.elapsed() > MAJORITY_TIMEOUT);
         if is_majority_lost && (local || if_reachable) {
             return Some(NoMajority.to_string());
         }
@@ -258,11 +258,11 @@ impl Drain<'_> {
             } else if all || no_wait {
                 notes.push(format!("node {node} is drained"));
             } else {
-                let handover = timeout(HANDOVER_WAIT, self.wait_for_handover(admin, node)).await;
+                let handover = timeout(HANDOVER_TIMEOUT, self.wait_for_handover(admin, node)).await;
                 // Request the drain again, so that the cluster checks once more that the node may
                 // stop. Another node may have failed during the handover.
                 warnings = request_change().await?;
-                let skipped = handover.map_err(|_| self.timeout_error(HANDOVER_WAIT))??;
+                let skipped = handover.map_err(|_| self.timeout_error(HANDOVER_TIMEOUT))??;
                 notes.push(format!(
                     "node {node} leads no shard that another node could lead: it may be stopped"
                 ));

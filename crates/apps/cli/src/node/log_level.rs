@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::args::{Global, LogLevelArgs};
 use crate::exit::{Failure, NOT_FOUND, UNAVAILABLE};
 use crate::{connect, output, start_point};
-use quipu_insight::doctor::views::CLUSTER_WAIT;
+use quipu_insight::doctor::views::CLUSTER_TIMEOUT;
 
 /// A node whose filter was changed.
 #[derive(Serialize)]
@@ -34,7 +34,7 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
     let filter = args.filter.as_deref().unwrap_or_default();
     let requests = nodes.iter().map(|node| {
         tokio::time::timeout(
-            CLUSTER_WAIT,
+            CLUSTER_TIMEOUT,
             admin.set_log_filter(NodeId::new(*node), filter, duration),
         )
     });
@@ -47,7 +47,7 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
             Ok(Ok(filter)) => changed.push(Changed { node_id, filter }),
             Ok(Err(error)) => failure = Some(anyhow::Error::from(error)),
             Err(_) => {
-                output::note(&format!("node {node_id}: no response within {CLUSTER_WAIT:?}"));
+                output::note(&format!("node {node_id}: no response within {CLUSTER_TIMEOUT:?}"));
                 failure = Some(Failure::with_code(UNAVAILABLE, "not all nodes responded"));
             }
         }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 /// How often the first offsets, and the positions of the group's other members, are requested.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a request for the first offsets may delay the printing of events.
-const STARTS_WAIT: Duration = Duration::from_secs(2);
+const STARTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The offsets that a group is to reach.
 pub(super) struct GroupEnd {
@@ -113,7 +113,7 @@ impl GroupEnd {
         }
         let starts = find_offsets(&self.client, &self.topics, Start::Earliest);
         // After a timeout, the earlier first offsets remain, which can only delay the end.
-        if let Ok(starts) = timeout(STARTS_WAIT, starts).await {
+        if let Ok(starts) = timeout(STARTS_TIMEOUT, starts).await {
             self.starts = starts?;
         }
         Ok(())

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::printed::Printed;
 use super::{
-    OUTPUT_POLL_INTERVAL, Printer, SHUTDOWN_WAIT, report_skipped, stop_requested, write_stdout,
+    OUTPUT_POLL_INTERVAL, Printer, SHUTDOWN_TIMEOUT, report_skipped, stop_requested, write_stdout,
 };
 use crate::args::{Global, RangeArgs};
 use crate::exit::{FAILED, Failure, UNAVAILABLE};
@@ -79,7 +79,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
         let mut receiver = client.queues().receiver([(topic, name)]);
         let outcome = tokio::select! {
             outcome = Box::pin(subscription.follow(&mut receiver, args, name, wait)) => outcome,
-            () = stop.then(|()| sleep(SHUTDOWN_WAIT)) => {
+            () = stop.then(|()| sleep(SHUTDOWN_TIMEOUT)) => {
                 let why = "the cluster does not respond, so the last events may be delivered again";
                 Err(Failure::with_code(UNAVAILABLE, why))
             }

@@ -79,7 +79,7 @@ fn position(event: &Event) -> String {
 }
 
 fn format_group(group: &Group) -> String {
-    let state = group.state.word();
+    let state = group.state.label();
     let letter = group.dead_letter.as_ref().map(|letter| {
         let settled = if letter.is_settled { " (settled)" } else { "" };
         let doubt = if letter.is_unverified { " (unverified)" } else { "" };

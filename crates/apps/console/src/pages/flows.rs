@@ -79,7 +79,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     };
     let mut tabs = vec![tab(html! { "Recent" }, ""), tab(html! { "Unfinished" }, "unfinished")];
     for state in FlowState::ALL.into_iter().filter(|state| state.is_finished()) {
-        tabs.push(tab(word(state), &state.to_string()));
+        tabs.push(tab(state_label(state), &state.to_string()));
     }
 
     let periods = PERIODS.map(|(label, from)| {
@@ -180,7 +180,7 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
 }
 
 /// A state such as `COMPENSATION_FAILED`, for people.
-pub(super) fn word(state: impl ToString) -> Markup {
+pub(super) fn state_label(state: impl ToString) -> Markup {
     parts::sentence(&state.to_string().to_lowercase().replace('_', " "))
 }
 
@@ -191,5 +191,5 @@ pub(crate) fn status(state: FlowState) -> Markup {
         FlowState::Compensating | FlowState::Compensated => Tone::Warning,
         FlowState::CompensationFailed | FlowState::Failed => Tone::Broken,
     };
-    tone.status(word(state))
+    tone.status(state_label(state))
 }

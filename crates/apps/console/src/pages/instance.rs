@@ -8,7 +8,7 @@ use quipu_insight::flows;
 use quipu_workflow::{FlowEvent, FlowState, Instance, StepState, StepStatus, WaitReason};
 
 use self::attempts::{Attempt, Axis};
-use super::flows::{status, word};
+use super::flows::{state_label, status};
 use super::record::value_tree;
 use crate::parts::{self, Tone, figure};
 use crate::shown;
@@ -191,7 +191,8 @@ fn render_lane(
     } else {
         failure.or_else(|| latest_attempts.iter().rev().find_map(|attempt| attempt.error))
     };
-    let label = if state == StepState::Pending { word("not started") } else { word(state) };
+    let label =
+        if state == StepState::Pending { state_label("not started") } else { state_label(state) };
     let action = attempts.last().map(|it| it.action).or(step.action.as_deref()).unwrap_or("none");
     let duration = attempts
         .first()

@@ -26,7 +26,7 @@ const ITEMS_MAX: usize = 5;
 /// The time between the two samples of a diagnosis.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, the page is shown without the age of the last backup.
-const BACKUP_WAIT: Duration = Duration::from_secs(1);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
@@ -96,7 +96,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
 /// Returns `None` after a failure, which the findings report.
 async fn describe_cluster(viewer: &Viewer) -> Option<ClusterDescription> {
-    match Box::pin(tokio::time::timeout(BACKUP_WAIT, viewer.admin.describe_cluster())).await {
+    match Box::pin(tokio::time::timeout(BACKUP_TIMEOUT, viewer.admin.describe_cluster())).await {
         Ok(Ok(cluster)) => Some(cluster),
         _ => None,
     }

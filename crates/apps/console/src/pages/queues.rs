@@ -207,5 +207,5 @@ pub(super) fn state(state: State) -> Markup {
         State::Unknown | State::AwaitsTransaction => Tone::Note,
         State::KeepingUp | State::Empty => Tone::Good,
     };
-    tone.status(parts::sentence(state.word()))
+    tone.status(parts::sentence(state.label()))
 }

@@ -45,7 +45,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let similar = viewer.button("Publish similar", Style::Plain, &publish, &needs).await;
     let (queues, groups, form) = futures::join!(
         Box::pin(queues(viewer, &record)),
-        Box::pin(groups(viewer, &record)),
+        Box::pin(group_states(viewer, &record)),
         Box::pin(form(viewer, content.value.as_ref()))
     );
 
@@ -192,7 +192,7 @@ async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
 }
 
 /// Which groups have committed a position beyond the record.
-async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
+async fn group_states(viewer: &Viewer, record: &Record) -> Result<Markup> {
     let groups = Summary::named(viewer.client(), &[record.topic.to_string()], &[]).await?.groups;
     let positions =
         join_all(groups.keys().take(GROUPS_MAX).map(|name| viewer.admin.fetch_offsets(name))).await;

@@ -186,7 +186,7 @@ impl Stream {
         let mut text = String::new();
         let mut write_start = 0;
 
-        for line in page::take(&self.call.session, extent, RECORDS_MAX, fetched).await? {
+        for line in page::read(&self.call.session, extent, RECORDS_MAX, fetched).await? {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
                     writeln!(text, "id: {cursor}").expect("writing to a String cannot fail");

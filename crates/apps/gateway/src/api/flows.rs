@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Call, document, publish};
-use crate::limits::{CALL_WAIT, FLOW_BODY_BYTES_MAX};
+use crate::limits::{CALL_TIMEOUT, FLOW_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 
 #[derive(Deserialize)]
@@ -85,9 +85,9 @@ pub(super) async fn list(call: Call) -> Result<Response> {
         limit: call.limit()?,
     };
 
-    let Ok(listing) = tokio::time::timeout(CALL_WAIT, Box::pin(flow.list(filter))).await else {
+    let Ok(listing) = tokio::time::timeout(CALL_TIMEOUT, Box::pin(flow.list(filter))).await else {
         let detail =
-            format!("the flow's events were not read in {CALL_WAIT:?}: pass a later `since`");
+            format!("the flow's events were not read in {CALL_TIMEOUT:?}: pass a later `since`");
         return Err(Problem::new(ErrorCode::DeadlineExceeded, detail)
             .status(StatusCode::SERVICE_UNAVAILABLE));
     };

@@ -31,7 +31,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
     let (lines, Unread { extent, skipped_count }) = loop {
         let mut unread = find_unread(&call, &topic).await?;
         let had_lag = unread.skipped_count > 0 || !unread.extent.is_empty();
-        let lines = page::take(&call.session, &mut unread.extent, limit, Vec::new()).await?;
+        let lines = page::read(&call.session, &mut unread.extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
             // The records at the unread offsets were deleted, so the caller gets nothing to ack.
             // Advance the group's positions here, or its lag would stay.

@@ -11,7 +11,7 @@ use quipu_insight::scan::STEP_TIME;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::limits::{BODY_BYTES_MAX, CLUSTER_WAIT};
+use crate::limits::{BODY_BYTES_MAX, CLUSTER_TIMEOUT};
 use crate::problem::{Problem, Result};
 use crate::session::Session;
 
@@ -50,7 +50,7 @@ pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
 
 /// Takes up to `limit` records or [`BODY_BYTES_MAX`] from the extent, but at least one if it has one.
 /// `fetched` are its first records, if the caller already has them. A failure leaves it unchanged.
-pub(super) async fn take(
+pub(super) async fn read(
     session: &Session,
     extent: &mut Extent,
     limit: usize,
@@ -61,7 +61,7 @@ pub(super) async fn take(
 
     let reading = session.run(move || {
         Box::pin(async move {
-            let lines = take_lines(&decoder, &mut rest, limit, fetched).await?;
+            let lines = read_lines(&decoder, &mut rest, limit, fetched).await?;
             Ok((lines, rest))
         })
     });
@@ -71,8 +71,8 @@ pub(super) async fn take(
     Ok(lines)
 }
 
-/// The job of [`take`]. It advances the extent past each record that it returns.
-async fn take_lines(
+/// The job of [`read`]. It advances the extent past each record that it returns.
+async fn read_lines(
     decoder: &Decoder,
     extent: &mut Extent,
     limit: usize,
@@ -142,6 +142,6 @@ pub(super) async fn tail(session: &Session, extent: &Extent) -> Result<Reader> {
         .buffer_bytes(1)
         .fetch_bytes(TAIL_FETCH_BYTES)
         .max_wait(TAIL_FETCH_WAIT)
-        .give_up_after(CLUSTER_WAIT);
+        .give_up_after(CLUSTER_TIMEOUT);
     Ok(builder.open().await?)
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::{Call, document, duration, wait_time};
 use crate::exchange::Exchange;
-use crate::limits::{CALL_WAIT, RECORDS_MAX};
+use crate::limits::{CALL_TIMEOUT, RECORDS_MAX};
 use crate::problem::{Problem, Result};
 use crate::session::is_for_deleted_topic;
 
@@ -266,7 +266,7 @@ async fn store(
 ) -> Result<Vec<Result<Receipt>>> {
     let producer = &call.session.producer;
     producer.prepare(&call.name).await?;
-    let deadline = Instant::now() + CALL_WAIT;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let mut deliveries = Vec::new();
 
     for draft in drafts {

@@ -127,7 +127,10 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
     let Receive { max, wait } = call.parse_body(r#"{"max":10,"wait":"20s"}"#)?;
     let queues = [(call.name.clone(), call.item.clone())];
     let max = checked_max(max)?;
-    poll(call, &queues, max, wait, "records", |call, locked| Box::pin(take(call, locked))).await
+    poll(call, &queues, max, wait, "records", |call, locked| {
+        Box::pin(prepare_response(call, locked))
+    })
+    .await
 }
 
 pub(super) fn checked_max(max: Option<usize>) -> Result<usize> {
@@ -146,7 +149,7 @@ pub(super) async fn poll(
     max: usize,
     wait: Option<String>,
     field: &str,
-    take: fn(Arc<Call>, Vec<Locked>) -> Preparing,
+    prepare: fn(Arc<Call>, Vec<Locked>) -> Preparing,
 ) -> Result<Response> {
     let deadline = Instant::now() + wait_time(wait.as_deref())?;
     let call = Arc::new(call);
@@ -160,13 +163,13 @@ pub(super) async fn poll(
         // Only this part runs as a job, so a waiting request does not count towards the limit on
         // jobs. Records are locked inside the job, so that their locks cannot expire while it is
         // queued.
-        let taking = call.session.run(move || {
+        let preparing = call.session.run(move || {
             Box::pin(async move {
                 let locked = receiver.receive(max, Duration::ZERO).await?;
-                take(job_call, locked).await
+                prepare(job_call, locked).await
             })
         });
-        if let Some(PreparedResponse { body, mut locks }) = taking.await? {
+        if let Some(PreparedResponse { body, mut locks }) = preparing.await? {
             // The caller holds the locks from now on, so they must not be deferred.
             locks.receipts.clear();
             return Ok(json(body));
@@ -199,7 +202,10 @@ async fn wait_until_ready(call: &Call, receiver: &mut Receiver, wait: Duration) 
     Ok(ready.unwrap_or(Ok(false))?)
 }
 
-async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedResponse>> {
+async fn prepare_response(
+    call: Arc<Call>,
+    locked: Vec<Locked>,
+) -> Result<Option<PreparedResponse>> {
     let (exhausted, locked): (Vec<_>, Vec<_>) = locked.into_iter().partition(|it| it.is_exhausted);
     let mut locks = UnsentLocks::new(&call, locked.iter().map(|it| it.receipt.clone()));
 
@@ -218,7 +224,7 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedRes
     let schemas = call.session.decoder.resolve(&records).await;
     let lines = page::serialize_page(locked.iter().map(|lock| Delivery {
         record: Document::decoded(&lock.record, &schemas),
-        receipt: settle::print_receipt(lock),
+        receipt: settle::encode_receipt(lock),
         deliveries: lock.deliveries,
         alone: lock.is_alone,
         lock_ms: lock.lock_time.as_millis(),

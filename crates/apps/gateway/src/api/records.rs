@@ -23,7 +23,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     page::resume(&mut extent, &start).await?;
     extent.narrow(Start::Earliest, until).await?;
 
-    let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
+    let lines = page::read(&call.session, &mut extent, limit, Vec::new()).await?;
     let records = Vec::from_iter(lines.into_iter().map(|line| line.json)).join(",");
     let after = extent.starts();
     let has_more = !extent.is_empty();

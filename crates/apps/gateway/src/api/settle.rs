@@ -41,7 +41,7 @@ struct CheckedItem {
 
 /// Encodes the receipt that the caller settles a record with. It includes the number of deliveries,
 /// which a dead letter of the record must state.
-pub(super) fn print_receipt(locked: &Locked) -> String {
+pub(super) fn encode_receipt(locked: &Locked) -> String {
     format!("{}~{}", locked.receipt, locked.deliveries)
 }
 

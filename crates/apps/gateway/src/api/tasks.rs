@@ -72,8 +72,10 @@ pub(super) async fn wait(call: Call) -> Result<Response> {
 pub(super) async fn receive(call: Call) -> Result<Response> {
     let (Poll { max, wait, .. }, queues) = parse_poll(&call).await?;
     let max = receive::checked_max(max)?.min(TASKS_MAX);
-    receive::poll(call, &queues, max, wait, "tasks", |call, locked| Box::pin(take(call, locked)))
-        .await
+    receive::poll(call, &queues, max, wait, "tasks", |call, locked| {
+        Box::pin(prepare_response(call, locked))
+    })
+    .await
 }
 
 /// Parses the body, and finds the topic and the name of each queue to poll.
@@ -89,7 +91,10 @@ async fn parse_poll(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
 
 /// Builds the response with the tasks that the caller must run. Returns `None` if there is neither
 /// a task nor an error to report.
-async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedResponse>> {
+async fn prepare_response(
+    call: Arc<Call>,
+    locked: Vec<Locked>,
+) -> Result<Option<PreparedResponse>> {
     let flow = call.flow()?;
     let writer = &call.session.dead_letters;
     let mut prepared = stream::iter(&locked)
@@ -111,7 +116,7 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedRes
             }
             Ok(Some(task)) => {
                 locks.receipts.push(receipt.clone());
-                let receipt = print_receipt(receipt, &task);
+                let receipt = encode_receipt(receipt, &task);
                 let lock_ms = lock_time.as_millis();
                 let line = serde_json::to_string(&Delivery { task, receipt, lock_ms })
                     .expect("a task is JSON");
@@ -126,12 +131,12 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedRes
 }
 
 /// The receipt names the lock, the instance and the task, so that any node can store the result.
-fn print_receipt(lock: &Receipt, task: &Task) -> String {
+fn encode_receipt(lock: &Receipt, task: &Task) -> String {
     let parts: [&str; 4] = [&lock.queue, &lock.to_string(), &task.key, &task.id];
     parts.map(|it| URL_SAFE_NO_PAD.encode(it)).join(".")
 }
 
-/// The parts of the text that [`print_receipt`] returns.
+/// The parts of the text that [`encode_receipt`] returns.
 struct TaskReceipt {
     lock: Receipt,
     instance_key: String,

@@ -91,17 +91,17 @@ async fn remove(
 }
 
 pub(super) async fn check(Extension(call): Extension<Call>, Path(name): Path<String>) -> Reply {
-    compare(&call, name, None).await
+    check_compatibility(&call, name, None).await
 }
 
 pub(super) async fn check_one(
     Extension(call): Extension<Call>,
     Path((subject, version)): VersionPath,
 ) -> Reply {
-    compare(&call, subject, Some(parse_version(&version)?)).await
+    check_compatibility(&call, subject, Some(parse_version(&version)?)).await
 }
 
-async fn compare(call: &Call, subject: String, against: Option<VersionAt>) -> Reply {
+async fn check_compatibility(call: &Call, subject: String, against: Option<VersionAt>) -> Reply {
     let check =
         SchemaCheck { against, ..SchemaCheck::new(subject, call.submitted_schema()?.source) };
     let findings = call.schemas().check(check).await?.findings;

@@ -20,7 +20,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",

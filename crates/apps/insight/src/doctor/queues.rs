@@ -10,7 +10,7 @@ use crate::queues::{State, Status};
 use crate::text::{counted, duration};
 
 /// How long the queues may delay the diagnosis of a broken cluster.
-const SAMPLE_WAIT: Duration = Duration::from_secs(4);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Age of the oldest ready record at which a finding becomes a warning. A shorter wait is only a
 /// note, because a burst or a deployment can cause it.
 const WAIT_MS_MAX: u64 = 300_000;
@@ -25,7 +25,7 @@ const LOST: &str = "queue-lost-records";
 
 /// Returns no queues if the cluster is unavailable, which other findings report.
 pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
-    match tokio::time::timeout(SAMPLE_WAIT, crate::queues::list(&admin.queues(), None)).await {
+    match tokio::time::timeout(SAMPLE_TIMEOUT, crate::queues::list(&admin.queues(), None)).await {
         Ok(Err(error)) if error.is_unavailable() => Ok(Vec::new()),
         Ok(result) => result,
         Err(_elapsed) => Ok(Vec::new()),

@@ -74,7 +74,7 @@ mod tests {
                 shard.voters = if shard.shard == 1 { vec![1, 2, 3] } else { vec![2, 3, 4] };
             }
         });
-        let line = |it: Finding| format!("{} {} {}", it.severity.word(), it.kind, it.place);
+        let line = |it: Finding| format!("{} {} {}", it.severity.label(), it.kind, it.place);
         findings(&views).into_iter().map(line).collect()
     }
 

@@ -9,7 +9,7 @@ use quipu_client::{Admin, ClusterDescription, NodeDescription, NodeId};
 use quipu_types::health::Problem;
 
 /// How long to wait for the first response from any node.
-pub const CLUSTER_WAIT: Duration = Duration::from_secs(8);
+pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The program that queries the nodes. Findings name it where its own network may be the cause.
 #[derive(Clone, Copy, Debug, Default)]

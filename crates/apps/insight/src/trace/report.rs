@@ -145,7 +145,7 @@ impl From<Handling> for State {
 }
 
 impl State {
-    pub const fn word(self) -> &'static str {
+    pub const fn label(self) -> &'static str {
         match self {
             Self::DeadLetter => "dead letter",
             Self::NotHandled => "not handled",

@@ -13,14 +13,14 @@ use super::layout::Layout;
 use super::process;
 
 /// How long the nodes may take to respond.
-const RESPONSE_WAIT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Records the removals that the running nodes report. Nodes that do not respond are ignored,
 /// because commands such as `local down` must also work on a broken cluster.
 pub(super) async fn record(layout: &Layout) -> anyhow::Result<()> {
     let mut removed = Vec::new();
     // After a timeout, `removed` has the responses that arrived in time.
-    let _ = tokio::time::timeout(RESPONSE_WAIT, collect(layout, &mut removed)).await;
+    let _ = tokio::time::timeout(RESPONSE_TIMEOUT, collect(layout, &mut removed)).await;
     for node in layout.members().filter(|node| removed.contains(&node.id)) {
         let path = node.removed_file();
         std::fs::write(&path, "").with_context(|| format!("write {}", path.display()))?;
