@@ -43,6 +43,12 @@ struct Delivery<'r> {
     lock_ms: u128,
 }
 
+/// Identifies a queue, whose name is unique only within its topic.
+pub(super) struct QueueRef {
+    pub(super) topic: String,
+    pub(super) name: String,
+}
+
 /// Locks that the caller has not received. Dropping them defers their records, so that the
 /// deliveries do not count.
 pub(super) struct UnsentLocks {
@@ -58,6 +64,13 @@ pub(super) struct PreparedResponse {
 
 /// The job that turns locked records into a response.
 type Preparing = LocalBoxFuture<'static, Result<Option<PreparedResponse>>>;
+
+impl QueueRef {
+    /// The queue that the request's path names.
+    fn in_path(call: &Call) -> Self {
+        Self { topic: call.name.clone(), name: call.item.clone() }
+    }
+}
 
 impl UnsentLocks {
     pub(super) fn new(call: &Arc<Call>, receipts: impl IntoIterator<Item = Receipt>) -> Self {
@@ -101,12 +114,12 @@ impl Drop for UnsentLocks {
 
 pub(super) async fn wait(call: Call) -> Result<Response> {
     let Wait { wait } = call.parse_body(r#"{"wait":"20s"}"#)?;
-    wait_for(&call, &[(call.name.clone(), call.item.clone())], wait).await
+    wait_for(&call, &[QueueRef::in_path(&call)], wait).await
 }
 
 pub(super) async fn wait_for(
     call: &Call,
-    queues: &[(String, String)],
+    queues: &[QueueRef],
     wait: Option<String>,
 ) -> Result<Response> {
     let mut receiver = receiver(call, queues);
@@ -125,7 +138,7 @@ fn with_unreached(mut body: serde_json::Value, receiver: &Receiver) -> Response 
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
     let Receive { max, wait } = call.parse_body(r#"{"max":10,"wait":"20s"}"#)?;
-    let queues = [(call.name.clone(), call.item.clone())];
+    let queues = [QueueRef::in_path(&call)];
     let max = checked_max(max)?;
     poll(call, &queues, max, wait, "records", |call, locked| {
         Box::pin(prepare_response(call, locked))
@@ -145,7 +158,7 @@ pub(super) fn checked_max(max: Option<usize>) -> Result<usize> {
 /// `wait` has passed, responds with an empty list in the JSON field `field`.
 pub(super) async fn poll(
     call: Call,
-    queues: &[(String, String)],
+    queues: &[QueueRef],
     max: usize,
     wait: Option<String>,
     field: &str,
@@ -180,8 +193,9 @@ pub(super) async fn poll(
     }
 }
 
-fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
-    let receiver = call.session.client.queues().receiver(queues.iter().cloned());
+fn receiver(call: &Call, queues: &[QueueRef]) -> Receiver {
+    let queues = queues.iter().map(|queue| (queue.topic.clone(), queue.name.clone()));
+    let receiver = call.session.client.queues().receiver(queues);
     let holder = holder(call.exchange.header("user-agent"), call.exchange.peer.address);
     receiver.named(&holder).max_bytes(RECEIVE_BYTES_MAX)
 }

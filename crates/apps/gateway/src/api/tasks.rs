@@ -16,7 +16,7 @@ use quipu_workflow::{Outcome, Task, check_integers};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::receive::{self, PreparedResponse, UnsentLocks};
+use super::receive::{self, PreparedResponse, QueueRef, UnsentLocks};
 use super::{Call, duration, settle};
 use crate::limits::{BODY_BYTES_MAX, FLOW_BODY_BYTES_MAX, INSTANCES_MAX, TASKS_MAX};
 use crate::problem::{Problem, Result};
@@ -78,14 +78,16 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
     .await
 }
 
-/// Parses the body, and finds the topic and the name of each queue to poll.
-async fn parse_poll(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
+/// Parses the body, and finds the queues to poll.
+async fn parse_poll(call: &Call) -> Result<(Poll, Vec<QueueRef>)> {
     let poll: Poll = call.parse_body(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
     let flow = call.flow()?;
     let queues = flow.queues(&poll.actions).await?;
     // Reporting a result needs `publish` on the flow's store. Check that now, or the caller would
     // run actions whose results it cannot store.
     call.require(&format!("publish:{}", flow.store())).await?;
+
+    let queues = queues.into_iter().map(|(topic, name)| QueueRef { topic, name }).collect();
     Ok((poll, queues))
 }
 
@@ -107,27 +109,34 @@ async fn prepare_response(
     let mut surplus_locks = UnsentLocks::new(&call, []);
     let mut lines = Vec::new();
     let mut total_bytes = 0;
-    let mut failure = None;
+    // The response has one `error` field, so it reports only the last failure.
+    let mut last_failure = None;
 
-    while let Some((task, Locked { receipt, lock_time, .. })) = prepared.next().await {
+    while let Some((task, lock)) = prepared.next().await {
         match task {
             Ok(Some(_)) if total_bytes > BODY_BYTES_MAX => {
-                surplus_locks.receipts.push(receipt.clone())
+                surplus_locks.receipts.push(lock.receipt.clone())
             }
             Ok(Some(task)) => {
-                locks.receipts.push(receipt.clone());
-                let receipt = encode_receipt(receipt, &task);
-                let lock_ms = lock_time.as_millis();
-                let line = serde_json::to_string(&Delivery { task, receipt, lock_ms })
-                    .expect("a task is JSON");
+                locks.receipts.push(lock.receipt.clone());
+                let line = encode_delivery(task, lock);
                 total_bytes += line.len();
                 lines.push(line);
             }
+            // `Flow::prepare` has settled the record itself, as for a timer or an obsolete task.
             Ok(None) => {}
-            Err(error) => failure = Some(error.into()),
+            // The record stays in its queue, and is delivered again later.
+            Err(error) => last_failure = Some(error.into()),
         }
     }
-    locks.respond("tasks", &lines, failure).await
+    locks.respond("tasks", &lines, last_failure).await
+}
+
+/// The JSON document of a task in a response.
+fn encode_delivery(task: Task, lock: &Locked) -> String {
+    let receipt = encode_receipt(&lock.receipt, &task);
+    let lock_ms = lock.lock_time.as_millis();
+    serde_json::to_string(&Delivery { task, receipt, lock_ms }).expect("a task is JSON")
 }
 
 /// The receipt names the lock, the instance and the task, so that any node can store the result.
