@@ -127,7 +127,8 @@ impl Table {
             .query(&sql, &[(&numbers, Type::INT8_ARRAY), (&topic, Type::TEXT)])
             .await?;
 
-        rows.iter().map(parse_row).collect()
+        // Drop each raw row once it is copied, so that the payloads are not all in memory twice.
+        rows.into_iter().map(|row| parse_row(&row)).collect()
     }
 
     /// Deletes rows, and returns the next row of each of their keys.
