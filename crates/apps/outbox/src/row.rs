@@ -33,9 +33,18 @@ pub(crate) struct Row {
     pub(crate) key: Option<String>,
     pub(crate) headers: String,
     pub(crate) created_at: String,
-    pub(crate) payload_bytes: usize,
-    /// `None` if the column is null, or if the payload is too large for any topic and was not read.
-    pub(crate) payload: Option<Bytes>,
+    pub(crate) payload: Payload,
+}
+
+/// The column `payload` of a row.
+pub(crate) enum Payload {
+    /// The row is published as a tombstone.
+    Null,
+    Loaded(Bytes),
+    /// The payload exceeds [`BATCH_BYTES_MAX`], so no topic accepts it, and it was not loaded.
+    TooLarge {
+        bytes: usize,
+    },
 }
 
 /// A row that cannot be published because of its content.
@@ -114,13 +123,16 @@ fn is_time_in_ms(value: &Value) -> bool {
 
 impl Row {
     fn into_record(self, topic: &str) -> Result<NewRecord, String> {
-        if self.payload_bytes > BATCH_BYTES_MAX {
-            return Err(format!(
-                "the payload has {} bytes, and no topic accepts more than {BATCH_BYTES_MAX}: \
-                 store it elsewhere and send a reference",
-                self.payload_bytes
-            ));
-        }
+        let value = match self.payload {
+            Payload::Null => None,
+            Payload::Loaded(value) => Some(value),
+            Payload::TooLarge { bytes } => {
+                return Err(format!(
+                    "the payload has {bytes} bytes, and no topic accepts more than \
+                     {BATCH_BYTES_MAX}: store it elsewhere and send a reference"
+                ));
+            }
+        };
         let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
             return Err("the column headers must be a JSON object with strings as values".into());
         };
@@ -140,7 +152,6 @@ impl Row {
         }
 
         let key = self.key.map(Bytes::from);
-        let value = self.payload;
         let mut record = NewRecord { key, value, ..NewRecord::new(topic, Bytes::new()) };
         for (name, value) in headers {
             record = match value {
@@ -173,8 +184,7 @@ mod tests {
             key: None,
             headers: r#"{"ce_type": "FeePaid", "ce_time": null}"#.to_owned(),
             created_at: created_at.to_owned(),
-            payload_bytes: 0,
-            payload: None,
+            payload: Payload::Null,
         };
 
         let record = row.into_record("fees").unwrap();

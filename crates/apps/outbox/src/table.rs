@@ -5,7 +5,7 @@ use quipu_types::limits::BATCH_BYTES_MAX;
 use tokio_postgres::types::Type;
 
 use crate::database::{Connection, Database, Result};
-use crate::row::{Rejection, Row};
+use crate::row::{Payload, Rejection, Row};
 
 /// The most rows that one scan reads, and that one topic has in flight.
 pub(crate) const PAGE_ROWS: usize = 1_000;
@@ -170,14 +170,20 @@ impl Table {
 
 /// Reads the columns that [`Table::load`] selects.
 fn parse_row(row: &tokio_postgres::Row) -> Result<Row> {
+    let payload_bytes = length(row.try_get(5)?);
+    let payload = match row.try_get::<_, Option<Vec<u8>>>(6)? {
+        Some(payload) => Payload::Loaded(Bytes::from(payload)),
+        None if payload_bytes > BATCH_BYTES_MAX => Payload::TooLarge { bytes: payload_bytes },
+        None => Payload::Null,
+    };
+
     Ok(Row {
         n: row.try_get(0)?,
         id: row.try_get(1)?,
         key: row.try_get(2)?,
         headers: row.try_get(3)?,
         created_at: row.try_get(4)?,
-        payload_bytes: length(row.try_get(5)?),
-        payload: row.try_get::<_, Option<Vec<u8>>>(6)?.map(Bytes::from),
+        payload,
     })
 }
 
