@@ -1,6 +1,8 @@
 //! Publishes rows as records. A row whose content causes a failure is rejected; after any other
 //! failure, the row is retried.
 
+use std::iter;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join_all;
@@ -81,19 +83,18 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
     let mut outcome = Outcome::default();
     let mut deliveries = Vec::new();
 
-    // The first row is sent alone, because it may have to look the topic up.
+    // Submit the first record alone. It makes the producer look the topic up, which each record of
+    // a concurrent chunk would otherwise do.
+    let chunk_sizes = iter::once(1).chain(iter::repeat(SUBMISSIONS_MAX));
     let mut rows = rows.into_iter();
-    let mut chunk_rows = 1;
-    while !rows.as_slice().is_empty() && outcome.failure.is_none() {
+    for chunk_size in chunk_sizes {
+        if rows.as_slice().is_empty() || outcome.failure.is_some() {
+            break;
+        }
+
         let mut submissions = Vec::new();
-        for row in rows.by_ref().take(chunk_rows) {
-            let n = row.n;
-            match row.into_record(topic) {
-                Ok(record) => {
-                    submissions.push(producer.submit(record).map(move |result| (n, result)))
-                }
-                Err(reason) => outcome.rejected.push(Rejection { n, reason }),
-            }
+        for (n, record) in next_records(&mut rows, chunk_size, topic, &mut outcome.rejected) {
+            submissions.push(producer.submit(record).map(move |result| (n, result)));
         }
 
         for (n, result) in join_all(submissions).await {
@@ -102,7 +103,6 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
                 Err(error) => outcome.record_error(n, error),
             }
         }
-        chunk_rows = SUBMISSIONS_MAX;
     }
 
     for (n, delivery) in deliveries {
@@ -112,6 +112,27 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
         }
     }
     outcome
+}
+
+/// Converts rows until it has `count` records, and returns each with the number of its row. An
+/// invalid row is added to `rejected`, and does not count.
+fn next_records(
+    rows: &mut impl Iterator<Item = Row>,
+    count: usize,
+    topic: &str,
+    rejected: &mut Vec<Rejection>,
+) -> Vec<(i64, NewRecord)> {
+    let mut records = Vec::new();
+    while records.len() < count
+        && let Some(row) = rows.next()
+    {
+        let n = row.n;
+        match row.into_record(topic) {
+            Ok(record) => records.push((n, record)),
+            Err(reason) => rejected.push(Rejection { n, reason }),
+        }
+    }
+    records
 }
 
 /// Whether a value, read as milliseconds since 1970, is in the years 2001 to 2286. A current time
@@ -191,5 +212,25 @@ mod tests {
 
         let time = RecordHeader::new("ce_time", Some(created_at.into()));
         assert!(record.headers.contains(&time), "{:?}", record.headers);
+    }
+
+    #[test]
+    fn an_invalid_row_does_not_take_the_place_of_the_first_record() {
+        let row = |n: i64, headers: &str| Row {
+            n,
+            id: format!("fee-{n}"),
+            key: None,
+            headers: headers.to_owned(),
+            created_at: "2026-01-01T00:00:00Z".to_owned(),
+            payload: Payload::Null,
+        };
+        let mut rows = [row(1, "not JSON"), row(2, "{}"), row(3, "{}")].into_iter();
+        let mut rejected = Vec::new();
+
+        let records = next_records(&mut rows, 1, "fees", &mut rejected);
+
+        assert_eq!(Vec::from_iter(rejected.iter().map(|row| row.n)), [1]);
+        assert_eq!(Vec::from_iter(records.iter().map(|(n, _)| *n)), [2]);
+        assert_eq!(Vec::from_iter(rows.map(|row| row.n)), [3]);
     }
 }
