@@ -138,4 +138,26 @@ mod tests {
         let root = layout.nodes[2].settings().unwrap();
         assert_eq!(root["kafka"]["create-topics"].as_str(), Some("false"));
     }
+
+    #[test]
+    fn a_node_added_with_the_usual_ports_takes_no_port_of_a_stopped_node() {
+        let home = tempfile::tempdir().unwrap();
+        let first_port = None;
+        let mut layout = Layout::create(home.path(), 2, first_port, false, &[]).unwrap();
+        let before = addresses(&layout);
+
+        layout.add(&["kafka.create-topics=false".to_owned()]).unwrap();
+        layout.add(&["listeners.kafka=".to_owned()]).unwrap();
+
+        let after = addresses(&layout);
+        assert_eq!(after[..2], before[..], "a stopped node keeps its port");
+        assert!(after[2].parse::<SocketAddr>().is_ok(), "{after:?}");
+        assert!(!before.contains(&after[2]), "{after:?}");
+        assert_eq!(after[3], "");
+        let root = layout.nodes[2].settings().unwrap();
+        assert_eq!(root["kafka"]["create-topics"].as_str(), Some("false"));
+
+        assign(&layout, Ports::Usual).unwrap();
+        assert_eq!(addresses(&layout), after, "assigning again changes nothing");
+    }
 }
