@@ -86,7 +86,7 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
         }
         SchemaFormat::Avro => ("application/vnd.apache.avro+json;version=1.9.0", parsed),
         SchemaFormat::Protobuf => {
-            let format = if source.text.contains("proto3") {
+            let format = if is_proto3(&source.text) {
                 "application/vnd.google.protobuf;version=3"
             } else {
                 "application/vnd.google.protobuf;version=2"
@@ -106,6 +106,31 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
         }
     }
     message
+}
+
+/// Whether a valid Protobuf schema declares `syntax = "proto3"`. That must be its first statement,
+/// and a schema without a declaration is proto2.
+fn is_proto3(text: &str) -> bool {
+    let mut rest = text.trim_start_matches('\u{feff}');
+    for token in ["syntax", "="] {
+        let Some(after_token) = skip_comments(rest).strip_prefix(token) else { return false };
+        rest = after_token;
+    }
+    let value = skip_comments(rest);
+    value.starts_with("\"proto3\"") || value.starts_with("'proto3'")
+}
+
+/// Removes the white space and the comments at the start of Protobuf source text.
+fn skip_comments(mut text: &str) -> &str {
+    loop {
+        text = text.trim_start();
+        let (comment, terminator) = match text.split_at_checked(2) {
+            Some(("//", comment)) => (comment, "\n"),
+            Some(("/*", comment)) => (comment, "*/"),
+            _ => return text,
+        };
+        text = comment.split_once(terminator).map_or("", |(_, rest)| rest);
+    }
 }
 
 /// A JSON Schema without the keywords that only the root of a document may have. `None` if it is
@@ -158,4 +183,20 @@ fn key_of(name: &str) -> String {
             _ => format!("_{byte:02X}"),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_syntax_statement_makes_a_schema_proto3() {
+        assert!(is_proto3("syntax = \"proto3\";"));
+        assert!(is_proto3("// Was proto2.\n/* a */ syntax/* b */=\n'proto3';"));
+
+        assert!(!is_proto3("// syntax = \"proto3\";\nsyntax = \"proto2\";"));
+        assert!(!is_proto3("/*\nsyntax = \"proto3\";\n*/ message Fee {}"));
+        assert!(!is_proto3("package proto3;"));
+        assert!(!is_proto3(""));
+    }
 }
