@@ -13,7 +13,7 @@ use quipu_audit::{ChainId, Hash, Kind, Line, Record};
 use quipu_client::{Client, SearchKey, TimestampMs, framework};
 use serde_json::json;
 
-use super::acts::{self, Acts};
+use super::acts::{self, Act, Acts};
 use super::log::{self, Log};
 use super::period::Period;
 use crate::args::{AuditExportArgs, Format, Global};
@@ -21,7 +21,7 @@ use crate::escape::escaped;
 use crate::exit::{CONFLICT, DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::trace;
 use crate::{connect, output};
-use quipu_insight::trace::{Findings, Query};
+use quipu_insight::trace::{Findings, Query, Stop};
 
 /// How far the export of a hash chain extends beyond its last selected record: two days. Only the
 /// hashes of the additional records are exported.
@@ -47,15 +47,18 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         export.find_events(&client, args).await?;
 
         let mut spans = Spans::default();
+        // Unlike `audit verify`, an export has no `--heads` to compare the log with.
+        let saved_heads = [];
         let verified =
-            log::verify(&client, [], |line| spans.add(line, export.selects(&line.record))).await?;
+            log::verify(&client, saved_heads, |line| spans.add(line, export.selects(&line.record)))
+                .await?;
         export.remarks.extend(verified.remarks());
         if let Some(finding) = verified.report.findings.first() {
             export.remarks.push(format!("the audit log fails verification: {finding}"));
         }
 
         let header = Header {
-            cluster: client.cluster_id().unwrap_or_default(),
+            cluster: client.cluster_id().context("no node has reported the cluster's id")?,
             created: framework::wall(),
             correlation: args.correlation.clone(),
             since: period.since,
@@ -64,8 +67,12 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         };
         let writer = Writer::new(header, &export.events, spans.into_ranges());
         let checksum = export.save(&verified.log, writer, args.file.as_deref()).await?;
-        let format = if args.file.is_some() { Some(global.output) } else { None };
-        export.report(format, checksum)?;
+        let summary = export.into_summary(checksum);
+        // Without a file, standard output has the export itself, and must get nothing else.
+        if args.file.is_some() {
+            summary.print(global.output)?;
+        }
+        summary.print_notes();
 
         if verified.report.findings.is_empty() {
             return Ok(());
@@ -188,60 +195,96 @@ impl Export {
         }
     }
 
-    /// `format` is `None` if standard output has the export itself.
-    fn report(self, format: Option<Format>, checksum: Hash) -> anyhow::Result<()> {
-        let Self { events, remarks, records, acts, published, .. } = self;
-        let events = events.iter().count();
-        let acts = acts.into_list();
-        match format {
-            Some(Format::Table) => acts::print_table(&acts)?,
-            Some(Format::Json) => output::json(&json!({
-                "records": records,
-                "events": events,
-                "acts": acts,
-                "remarks": remarks,
-                "checksum": checksum,
-            }))?,
-            Some(Format::Raw) => output::line(&checksum.to_string())?,
-            None => {}
+    fn into_summary(self, checksum: Hash) -> Summary {
+        Summary {
+            records: self.records,
+            events: self.events.iter().count(),
+            published_events: self.published.len(),
+            acts: self.acts.into_list(),
+            remarks: self.remarks,
+            checksum,
         }
+    }
+}
 
-        for remark in &remarks {
+/// What a finished export contains.
+struct Summary {
+    records: u64,
+    events: usize,
+    /// The number of events for which the export shows who published them.
+    published_events: usize,
+    acts: Vec<Act>,
+    remarks: Vec<String>,
+    checksum: Hash,
+}
+
+impl Summary {
+    /// Prints the summary on standard output.
+    fn print(&self, format: Format) -> anyhow::Result<()> {
+        match format {
+            Format::Table => acts::print_table(&self.acts),
+            Format::Json => output::json(&json!({
+                "records": self.records,
+                "events": self.events,
+                "acts": self.acts,
+                "remarks": self.remarks,
+                "checksum": self.checksum,
+            })),
+            Format::Raw => output::line(&self.checksum.to_string()),
+        }
+    }
+
+    /// Prints the remarks and the checksum on standard error.
+    fn print_notes(&self) {
+        let Self { records, events, published_events, remarks, checksum, .. } = self;
+        for remark in remarks {
             output::note(&format!("note: {}", escaped(remark)));
         }
-        if published.len() < events {
+        if published_events < events {
             output::note(&format!(
                 "note: no record shows who published {} of the {events} event(s): that was outside \
                  the period, was before the topic was restored from a backup, or was not recorded",
-                events - published.len()
+                events - published_events
             ));
         }
         output::note(&format!("exported {records} record(s); the checksum is {checksum}"));
-        Ok(())
     }
 }
 
 /// Fails if the search for the correlation id `id` is incomplete, or has found nothing.
 fn check_search(id: &str, found: &Findings) -> anyhow::Result<()> {
-    let denied_count = found.denied.len();
-    let (code, message) = if let Some(problem) = found.problems.first() {
-        (UNAVAILABLE, format!("cannot search {}: {}", problem.subject, problem.error))
-    } else if found.stop.is_some() {
-        (FAILED, format!("more than {EVENTS_MAX} events match: narrow it with --topic"))
-    } else if !found.events.is_empty() {
-        return Ok(());
-    } else if denied_count > 0 {
-        let rules = found.denied.iter().take(RULES_SHOWN).map(|topic| format!("subscribe:{topic}"));
-        let advice = format!(
-            "{denied_count} topic(s) cannot be searched without `subscribe` on them, which the \
-             role auditor does not include: ask for a rule for the topic of the events, such as {}",
-            Vec::from_iter(rules).join(" or ")
-        );
-        (DENIED, format!("found no event with the correlation id {id}; {advice}"))
-    } else {
-        (NOT_FOUND, format!("found no event with the correlation id {id}"))
-    };
-    Err(Failure::with_code(code, escaped(&message)))
+    if let Some(problem) = found.problems.first() {
+        let message = format!("cannot search {}: {}", problem.subject, problem.error);
+        return Err(Failure::with_code(UNAVAILABLE, escaped(&message)));
+    }
+    if let Some(stop) = found.stop {
+        let message = match stop {
+            Stop::Limit => format!("more than {EVENTS_MAX} events match: narrow it with --topic"),
+            Stop::Interrupted => "the search for events was interrupted".to_owned(),
+        };
+        return Err(Failure::with_code(FAILED, message));
+    }
+    if found.events.is_empty() {
+        return Err(no_events_error(id, &found.denied));
+    }
+    Ok(())
+}
+
+/// The error for a search that found no event, and could not read `denied_topics`.
+fn no_events_error(id: &str, denied_topics: &BTreeSet<String>) -> anyhow::Error {
+    let message = format!("found no event with the correlation id {id}");
+    if denied_topics.is_empty() {
+        return Failure::with_code(NOT_FOUND, escaped(&message));
+    }
+
+    let denied_count = denied_topics.len();
+    let rules = denied_topics.iter().take(RULES_SHOWN).map(|topic| format!("subscribe:{topic}"));
+    let advice = format!(
+        "{denied_count} topic(s) cannot be searched without `subscribe` on them, which the \
+         role auditor does not include: ask for a rule for the topic of the events, such as {}",
+        Vec::from_iter(rules).join(" or ")
+    );
+    Failure::with_code(DENIED, escaped(&format!("{message}; {advice}")))
 }
 
 /// For each chain, the records from the first selected one to the end of the margin.

@@ -25,11 +25,23 @@ pub(super) type Stored<'a> = Result<&'a [u8], &'a Error>;
 pub(super) struct Verified {
     pub(super) log: Log,
     pub(super) report: Report,
-    /// Retention may have deleted the records before this time. `None` if it has deleted nothing.
-    pub(super) deletable_before: Option<TimestampMs>,
+    deletion: Deletion,
     /// The nodes whose latest records may be missing.
     pub(super) unflushed_nodes: Vec<u64>,
     pub(super) is_enabled: bool,
+}
+
+/// Whether records were deleted from the start of the topic, and whether retention explains that.
+#[derive(Clone, Copy)]
+enum Deletion {
+    Nothing,
+    /// Retention may have deleted any record that is older than `before`.
+    ByRetention {
+        before: TimestampMs,
+    },
+    /// Records were deleted, but the topic reports no finite `retention-time`. Its retention cannot
+    /// be changed, so this does not happen in an intact cluster.
+    Unexplained,
 }
 
 /// The error for a cluster without the topic.
@@ -89,11 +101,9 @@ impl Log {
         Ok(())
     }
 
-    /// The time before which retention may have deleted records. `None` if nothing was deleted, or
-    /// if `retention-time` is not a duration.
-    async fn deletable_before(&self) -> anyhow::Result<Option<TimestampMs>> {
+    async fn find_deletion(&self) -> anyhow::Result<Deletion> {
         if self.offsets.values().all(|range| range.start == 0) {
-            return Ok(None);
+            return Ok(Deletion::Nothing);
         }
         let topic = self.client.admin().describe_topic(TopicName::AUDIT).await?;
         let retention_ms = topic
@@ -102,7 +112,10 @@ impl Log {
             .find(|entry| entry.key == "retention-time")
             .and_then(|entry| start_point::duration(&entry.value).ok())
             .and_then(|it| i64::try_from(it.as_millis()).ok());
-        Ok(retention_ms.map(|ms| TimestampMs::new(framework::wall().get().saturating_sub(ms))))
+        let Some(retention_ms) = retention_ms else { return Ok(Deletion::Unexplained) };
+
+        let before = TimestampMs::new(framework::wall().get().saturating_sub(retention_ms));
+        Ok(Deletion::ByRetention { before })
     }
 }
 
@@ -121,9 +134,13 @@ pub(super) async fn verify(
         None => Log { client: client.clone(), offsets: BTreeMap::new() },
     };
 
-    let deletable_before = log.deletable_before().await?;
-    let before_all_records = TimestampMs::new(i64::MIN);
-    let mut verifier = Verifier::new(deletable_before.unwrap_or(before_all_records));
+    let deletion = log.find_deletion().await?;
+    let deletable_before = match deletion {
+        Deletion::ByRetention { before } => before,
+        // No record is older than this, so the verifier reports every missing record as a defect.
+        Deletion::Nothing | Deletion::Unexplained => TimestampMs::new(i64::MIN),
+    };
+    let mut verifier = Verifier::new(deletable_before);
     for anchor in anchors {
         verifier.expect_anchor(anchor);
     }
@@ -136,7 +153,12 @@ pub(super) async fn verify(
 
     let check = |stored: Stored<'_>, position: &dyn Display| {
         match stored {
-            Ok(bytes) => verifier.push(bytes, position).iter().for_each(&mut visit),
+            Ok(bytes) => {
+                let intact_line = verifier.push(bytes, position);
+                if let Some(line) = intact_line {
+                    visit(&line);
+                }
+            }
             Err(error) => verifier.report_unreadable(format_args!("{position}: {error}")),
         }
         Ok(())
@@ -145,7 +167,7 @@ pub(super) async fn verify(
 
     let unflushed_nodes = description.unflushed_nodes;
     let is_enabled = description.is_enabled;
-    Ok(Verified { log, report: verifier.finish(), deletable_before, unflushed_nodes, is_enabled })
+    Ok(Verified { log, report: verifier.finish(), deletion, unflushed_nodes, is_enabled })
 }
 
 impl Verified {
@@ -162,7 +184,8 @@ impl Verified {
                 nodes.join(", ")
             ));
         }
-        if let Some(time) = self.deletable_before.map(start_point::time) {
+        if let Deletion::ByRetention { before } = self.deletion {
+            let time = start_point::time(before);
             remarks
                 .push(format!("retention has deleted records, and may delete those before {time}"));
         }
