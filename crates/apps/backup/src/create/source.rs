@@ -135,7 +135,12 @@ impl ClusterView {
                 leader_epoch: LeaderEpoch::new(partition.leader_epoch),
                 checkpoint: take(&mut partition.checkpoint),
                 positions: positions.remove(&(topic, partition.partition)).unwrap_or_default(),
-                ..Partition::default()
+                // The run fills these in when it inherits or copies objects.
+                copied_whole_at: None,
+                objects: Vec::new(),
+                // Only a restore or an export sets these.
+                markers: Vec::new(),
+                transactions: <_>::default(),
             });
             let id = PartitionId::new(topic, PartitionIndex::new(partition.partition));
             self.partitions.insert(id, partition);
