@@ -32,6 +32,20 @@ pub struct Problem {
     pub error: String,
 }
 
+/// Where a record is stored.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Location {
+    pub topic: String,
+    pub partition: u32,
+    pub offset: u64,
+}
+
+impl Location {
+    pub fn of(record: &Record) -> Self {
+        Self { topic: record.topic.to_string(), partition: record.partition, offset: record.offset }
+    }
+}
+
 /// A group's committed offsets in one topic, by partition.
 pub type Positions = BTreeMap<u32, u64>;
 
@@ -40,8 +54,8 @@ pub struct Findings {
     pub events: Vec<FoundEvent>,
     /// The groups that read each topic, by topic and group.
     pub readers: BTreeMap<String, BTreeMap<String, Positions>>,
-    /// What each queue has done with an event, by the event's topic, partition and offset.
-    pub queues: BTreeMap<(String, u32, u64), Vec<(String, Handling)>>,
+    /// What each queue has done with an event, as pairs of the queue's name and its report.
+    pub queues: BTreeMap<Location, Vec<(String, Handling)>>,
     /// The partitions of dead-letter topics. `None` if they are not known.
     pub dead_letters: Option<BTreeMap<TopicPartition, Settled>>,
     /// The topics that the caller may see.

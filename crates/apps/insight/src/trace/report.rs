@@ -9,7 +9,7 @@ use quipu_types::queue::Handling;
 use quipu_worker::{DeadLetter, REDRIVE_GROUP, REDRIVE_ORIGIN};
 use serde::Serialize;
 
-use super::findings::{Findings, Problem, Query, Stop};
+use super::findings::{Findings, Location, Problem, Query, Stop};
 use super::tree::{self, Node, Remark};
 use crate::document;
 
@@ -60,6 +60,10 @@ pub struct Group {
     pub dead_letter: Option<Letter>,
 }
 
+/// What a group or a queue has done with an event.
+///
+/// The variants must be ordered from the most to the least in need of attention: an event's groups
+/// are sorted by state, and only the first `GROUPS_MAX` are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
@@ -90,14 +94,12 @@ pub struct Letter {
     pub error: Option<String>,
 }
 
-/// A topic, a partition and an offset.
-type Position = (String, u32, u64);
-
 impl Report {
     pub fn new(query: &Query, mut findings: Findings) -> Self {
         let mut events = std::mem::take(&mut findings.events);
-        events.sort_by_cached_key(|it| (it.record.timestamp, position(&it.record)));
-        let mut letters = take_dead_letters(&mut events, query, &findings);
+        events.sort_by_cached_key(|it| (it.record.timestamp, Location::of(&it.record)));
+        let (mut events, mut letters) = split_dead_letters(events, &findings);
+        events.retain(|event| is_in_selected_topics(&event.record, query));
 
         let topics: BTreeSet<&str> = events.iter().map(|it| &*it.record.topic).collect();
         let fully_searched: BTreeSet<&str> =
@@ -112,10 +114,11 @@ impl Report {
                 node.remark = None;
             }
 
-            let letters = letters.remove(&position(&found.record)).unwrap_or_default();
+            let letters = letters.remove(&Location::of(&found.record)).unwrap_or_default();
             let is_fully_searched = fully_searched.contains(&*found.record.topic);
-            let committed = if is_fully_searched { State::Handled } else { State::Committed };
-            let groups = groups(&found.record, letters, &findings, committed);
+            let state_if_committed =
+                if is_fully_searched { State::Handled } else { State::Committed };
+            let groups = group_states(&found.record, letters, &findings, state_if_committed);
             arranged_events.push(Event::new(found, node, groups));
         }
 
@@ -161,8 +164,8 @@ impl Event {
     /// Describes what is unusual about the event. The description quotes untrusted text from the
     /// event's publisher, which is passed through `sanitize`. The caller must escape that text for
     /// its output, either in `sanitize` or afterwards.
-    pub fn note(&self, shown: impl Fn(&str) -> String) -> String {
-        let cause = shown(self.causation_id.as_deref().unwrap_or_default());
+    pub fn note(&self, sanitize: impl Fn(&str) -> String) -> String {
+        let cause = sanitize(self.causation_id.as_deref().unwrap_or_default());
 
         let mut notes = Vec::new();
         match self.remark {
@@ -175,14 +178,14 @@ impl Event {
             notes.push("redriven".to_owned());
         }
         if let Some(origin) = &self.dead_letter_of {
-            notes.push(format!("dead letter of {}", shown(origin)));
+            notes.push(format!("dead letter of {}", sanitize(origin)));
         }
         notes.join("; ")
     }
 
     fn new(found: &FoundEvent, node: Node, mut groups: Vec<Group>) -> Self {
-        let (topic, partition, offset) = position(&found.record);
-        let origin = origin(&DeadLetter::read(found.record.clone()));
+        let Location { topic, partition, offset } = Location::of(&found.record);
+        let origin = dead_letter_origin(&found.record);
         let groups_omitted = groups.len().saturating_sub(GROUPS_MAX);
         groups.truncate(GROUPS_MAX);
         groups.shrink_to_fit();
@@ -202,108 +205,132 @@ impl Event {
             offset,
             is_redriven: found.record.header(REDRIVE_ORIGIN).is_some(),
             dead_letter_of: origin
-                .map(|(topic, index, offset)| format!("{topic}/{index}@{offset}")),
+                .map(|origin| format!("{}/{}@{}", origin.topic, origin.partition, origin.offset)),
             groups,
             groups_omitted,
         }
     }
 }
 
-/// Removes the dead letters whose events were found, and returns them by the position of the event.
-/// Also removes the records of the topics that were searched only for such dead letters.
-fn take_dead_letters(
-    events: &mut Vec<FoundEvent>,
-    query: &Query,
-    findings: &Findings,
-) -> BTreeMap<Position, Vec<DeadLetter>> {
-    let is_selected =
-        |topic: &str| query.topics.is_empty() || query.topics.iter().any(|it| it == topic);
-    let read = |event: &FoundEvent| DeadLetter::read(event.record.clone());
-    let originals = events.iter().filter(|it| origin(&read(it)).is_none());
-    let mut letters: BTreeMap<_, _> = originals.map(|it| (position(&it.record), vec![])).collect();
+impl Letter {
+    fn new(letter: DeadLetter, event: &Record, findings: &Findings) -> Self {
+        let DeadLetter { record, attempts, error, .. } = letter;
+        let letter_partition = TopicPartition::new(&*record.topic, record.partition);
+        let settled = findings.dead_letters.as_ref().and_then(|all| all.get(&letter_partition));
+        let is_settled = settled.is_some_and(|settled| settled.is_settled(record.offset));
 
-    for event in std::mem::take(events) {
-        let letter = read(&event);
-        if let Some((topic, partition, offset)) = origin(&letter)
-            && findings.may_be_dead_letter(&event.record, &topic)
-            && let Some(letters_of_event) = letters.get_mut(&(topic, partition, offset))
+        let Location { topic, partition, offset } = Location::of(&record);
+        let is_unverified = topic.strip_suffix(TOPIC_SUFFIX) != Some(&*event.topic);
+        Self { topic, partition, offset, is_settled, is_unverified, attempts, error }
+    }
+}
+
+/// Splits the found records into events, and dead letters by the location of their event. A dead
+/// letter whose event was not found counts as an event. The order of `found` is kept.
+fn split_dead_letters(
+    found: Vec<FoundEvent>,
+    findings: &Findings,
+) -> (Vec<FoundEvent>, BTreeMap<Location, Vec<DeadLetter>>) {
+    let originals: BTreeSet<Location> = found
+        .iter()
+        .filter(|event| dead_letter_origin(&event.record).is_none())
+        .map(|event| Location::of(&event.record))
+        .collect();
+
+    let mut events = Vec::new();
+    let mut letters: BTreeMap<Location, Vec<DeadLetter>> = BTreeMap::new();
+    for event in found {
+        if let Some(origin) = dead_letter_origin(&event.record)
+            && findings.may_be_dead_letter(&event.record, &origin.topic)
+            && originals.contains(&origin)
         {
-            letters_of_event.push(letter);
-        } else if is_selected(&event.record.topic)
-            || letter.topic.as_deref().is_some_and(is_selected)
-        {
+            letters.entry(origin).or_default().push(DeadLetter::read(event.record));
+        } else {
             events.push(event);
         }
     }
-    letters
+    (events, letters)
 }
 
-/// A group and a queue may have the same name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ReaderKind {
-    Group,
-    Queue,
+/// Whether a record is in a topic that the query selects, or is a dead letter from one. The search
+/// also reads dead-letter topics that were not selected, which can hold unrelated records.
+fn is_in_selected_topics(record: &Record, query: &Query) -> bool {
+    let is_selected =
+        |topic: &str| query.topics.is_empty() || query.topics.iter().any(|it| it == topic);
+    let source_topic = DeadLetter::read(record.clone()).topic;
+    is_selected(&record.topic) || source_topic.as_deref().is_some_and(is_selected)
 }
 
-/// The state of a record in each group. `committed` is the state below a group's committed offset.
-fn groups(
-    record: &Record,
+/// The state of an event in each group and queue, sorted by state and name. `state_if_committed` is
+/// for a group that has committed an offset beyond the event, and has no dead letter for it.
+fn group_states(
+    event: &Record,
     letters: Vec<DeadLetter>,
     findings: &Findings,
-    committed: State,
+    state_if_committed: State,
 ) -> Vec<Group> {
     // Other groups skip an event that was redriven for one group.
-    let redriven_for = record.header(REDRIVE_GROUP).flatten();
-    let readers = findings.readers.get(&*record.topic).into_iter().flatten();
+    let redriven_for = event.header(REDRIVE_GROUP).flatten();
 
-    let mut groups = BTreeMap::new();
-    for (name, positions) in readers {
+    let mut groups = Vec::new();
+    for (name, positions) in findings.readers.get(&*event.topic).into_iter().flatten() {
         if redriven_for.is_some_and(|group| group != name.as_bytes()) {
             continue;
         }
         let is_committed =
-            positions.get(&record.partition).is_some_and(|position| *position > record.offset);
-        let state = if is_committed { committed } else { State::Waiting };
-        groups.insert((name.clone(), ReaderKind::Group), (state, None));
+            positions.get(&event.partition).is_some_and(|position| *position > event.offset);
+        let state = if is_committed { state_if_committed } else { State::Waiting };
+        groups.push(Group { group: name.clone(), is_queue: false, state, dead_letter: None });
     }
-    for (name, handling) in findings.queues.get(&position(record)).into_iter().flatten() {
-        groups.insert((name.clone(), ReaderKind::Queue), ((*handling).into(), None));
-    }
-
-    let default_topic = format!("{}{TOPIC_SUFFIX}", record.topic);
-    // The letters are sorted by time, so a group's latest is shown.
-    for DeadLetter { record, group, attempts, error, .. } in letters {
-        let letter_partition = TopicPartition::new(&*record.topic, record.partition);
-        let settled = findings.dead_letters.as_ref().and_then(|all| all.get(&letter_partition));
-        let is_settled = settled.is_some_and(|settled| settled.is_settled(record.offset));
-        let (topic, partition, offset) = position(&record);
-        let is_unverified = topic != default_topic;
-        let letter =
-            Letter { topic, partition, offset, is_settled, is_unverified, attempts, error };
-        let name = group.unwrap_or_default();
-        let is_queue = groups.contains_key(&(name.clone(), ReaderKind::Queue));
-        let kind = if is_queue { ReaderKind::Queue } else { ReaderKind::Group };
-        groups.insert((name, kind), (State::DeadLetter, Some(letter)));
+    for (name, handling) in findings.queues.get(&Location::of(event)).into_iter().flatten() {
+        let state = State::from(*handling);
+        groups.push(Group { group: name.clone(), is_queue: true, state, dead_letter: None });
     }
 
-    let mut groups: Vec<Group> = groups
-        .into_iter()
-        .map(|((group, kind), (state, dead_letter))| Group {
-            group,
-            is_queue: kind == ReaderKind::Queue,
-            state,
-            dead_letter,
-        })
-        .collect();
-    groups.sort_by_key(|group| group.state);
+    for (name, letter) in choose_letters(event, letters, findings) {
+        attach_letter(&mut groups, name, letter);
+    }
+
+    groups.sort_by(|a, b| (a.state, &a.group, a.is_queue).cmp(&(b.state, &b.group, b.is_queue)));
     groups
 }
 
-fn position(record: &Record) -> Position {
-    (record.topic.to_string(), record.partition, record.offset)
+/// Chooses the dead letter to show for each name of a group or queue. `letters` must be sorted by
+/// time, and the latest one is chosen.
+fn choose_letters(
+    event: &Record,
+    letters: Vec<DeadLetter>,
+    findings: &Findings,
+) -> BTreeMap<String, Letter> {
+    let mut chosen: BTreeMap<String, Letter> = BTreeMap::new();
+    for letter in letters {
+        // A dead letter that names no group is still shown, under an empty name.
+        let name = letter.group.clone().unwrap_or_default();
+        let letter = Letter::new(letter, event, findings);
+        chosen.insert(name, letter);
+    }
+    chosen
 }
 
-/// The position of a dead letter's event. `None` if the record is no dead letter.
-fn origin(letter: &DeadLetter) -> Option<Position> {
-    Some((letter.topic.as_deref()?.to_owned(), letter.partition?, letter.offset?))
+/// Shows a dead letter at the group or queue `name`, which is added if `groups` lacks it.
+fn attach_letter(groups: &mut Vec<Group>, name: String, letter: Letter) {
+    let group = groups.iter().position(|it| it.group == name && !it.is_queue);
+    let queue = groups.iter().position(|it| it.group == name && it.is_queue);
+    let owner = queue.or(group);
+
+    let state = State::DeadLetter;
+    let dead_letter = Some(letter);
+    if let Some(owner) = owner {
+        groups[owner].state = state;
+        groups[owner].dead_letter = dead_letter;
+    } else {
+        groups.push(Group { group: name, is_queue: false, state, dead_letter });
+    }
+}
+
+/// The location of the event that a record claims to be a dead letter of. `None` for an ordinary
+/// record, which lacks the headers with that topic, partition and offset.
+fn dead_letter_origin(record: &Record) -> Option<Location> {
+    let DeadLetter { topic, partition, offset, .. } = DeadLetter::read(record.clone());
+    Some(Location { topic: topic?.to_string(), partition: partition?, offset: offset? })
 }

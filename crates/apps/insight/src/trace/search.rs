@@ -13,7 +13,7 @@ use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
 use quipu_types::limits::SEARCH_CALLS_MAX;
 
-use super::findings::{Findings, Query, Stop};
+use super::findings::{Findings, Location, Query, Stop};
 use crate::queues;
 
 /// The steps of progress that one partition counts.
@@ -118,9 +118,9 @@ impl<'a> Search<'a> {
         for (partition, offset) in positions {
             match client.handling(queue, partition, offset).await {
                 Ok(handling) => {
-                    let position = (queue.topic.clone(), partition, offset);
+                    let location = Location { topic: queue.topic.clone(), partition, offset };
                     let handlings = &mut self.findings.borrow_mut().queues;
-                    handlings.entry(position).or_default().push((queue.name.clone(), handling));
+                    handlings.entry(location).or_default().push((queue.name.clone(), handling));
                 }
                 // The queue was just deleted, or the caller may not query it.
                 Err(error) if error.is_not_found() || error.is_denied() => break,
