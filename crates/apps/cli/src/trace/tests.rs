@@ -222,3 +222,17 @@ fn an_invalid_id_is_a_usage_error() {
     assert_eq!(error.to_string(), "the id has 1048576 bytes; an id has 1 to 512");
     assert_eq!(code_of(&check_id(String::new()).unwrap_err()), USAGE);
 }
+
+#[test]
+fn a_later_unverified_dead_letter_does_not_hide_a_verified_one() {
+    let mut forged = dead_letter("failing");
+    forged.record.topic = "failures".into();
+    forged.record.timestamp = TimestampMs::new(1_000);
+    let mut found = findings(vec![event(0, "a", None), dead_letter("failing"), forged]);
+    let partition = TopicPartition::new("failures", 0);
+    found.dead_letters.as_mut().unwrap().insert(partition, Settled::default());
+
+    let groups = rows(found, &[5]).remove(0);
+
+    assert!(groups.contains("failing: dead letter fees.dlq/0@9"), "{groups}");
+}

@@ -297,6 +297,9 @@ fn group_states(
 
 /// Chooses the dead letter to show for each name of a group or queue. `letters` must be sorted by
 /// time, and the latest one is chosen.
+///
+/// A verified dead letter takes precedence over any unverified one. Publishers choose timestamps,
+/// so a forged dead letter could otherwise hide the real one.
 fn choose_letters(
     event: &Record,
     letters: Vec<DeadLetter>,
@@ -307,6 +310,10 @@ fn choose_letters(
         // A dead letter that names no group is still shown, under an empty name.
         let name = letter.group.clone().unwrap_or_default();
         let letter = Letter::new(letter, event, findings);
+        let has_verified = chosen.get(&name).is_some_and(|earlier| !earlier.is_unverified);
+        if letter.is_unverified && has_verified {
+            continue;
+        }
         chosen.insert(name, letter);
     }
     chosen
