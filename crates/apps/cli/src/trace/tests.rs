@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::{FoundEvent, Record, RecordHeader, TimestampMs, TopicPartition};
 use quipu_types::dead_letters::Settled;
+use quipu_types::queue::Handling;
 
 use super::*;
 use crate::exit::{FAILED, NOT_FOUND, UNAVAILABLE, USAGE, code_of};
@@ -235,4 +236,27 @@ fn a_later_unverified_dead_letter_does_not_hide_a_verified_one() {
     let groups = rows(found, &[5]).remove(0);
 
     assert!(groups.contains("failing: dead letter fees.dlq/0@9"), "{groups}");
+}
+
+#[test]
+fn a_queue_with_the_name_of_a_group_does_not_hide_the_failure_of_that_group() {
+    use trace::State::{Committed, DeadLetter, Handled, Waiting};
+
+    for (handling, queue_state, group_state) in [
+        (Handling::Handled, Handled, DeadLetter),
+        (Handling::Pending, Waiting, DeadLetter),
+        (Handling::NotHandled, DeadLetter, Committed),
+        (Handling::Unknown, DeadLetter, Committed),
+    ] {
+        let original = event(0, "a", None);
+        let location = trace::Location::of(&original.record);
+        let mut found = findings(vec![original, dead_letter("failing")]);
+        found.queues.insert(location, vec![("failing".to_owned(), handling)]);
+
+        let groups = Report::new(&query(), found).events.remove(0).groups;
+
+        let queue = groups.iter().find(|it| it.is_queue).unwrap();
+        let group = groups.iter().find(|it| it.group == "failing" && !it.is_queue).unwrap();
+        assert_eq!((queue.state, group.state), (queue_state, group_state));
+    }
 }

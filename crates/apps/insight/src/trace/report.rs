@@ -75,8 +75,9 @@ pub enum State {
     /// A queue has finished with the event, but no longer remembers whether it was handled,
     /// cancelled or dead-lettered.
     Settled,
-    /// The group has committed an offset beyond the event. Not all dead-letter topics could be
-    /// searched, so it is unknown whether the group handled the event or dead-lettered it.
+    /// The group has committed an offset beyond the event, and either handled or dead-lettered it.
+    /// Not all dead-letter topics could be searched, or a dead letter could also be from a queue
+    /// with the group's name.
     Committed,
     Handled,
 }
@@ -320,10 +321,25 @@ fn choose_letters(
 }
 
 /// Shows a dead letter at the group or queue `name`, which is added if `groups` lacks it.
+///
+/// A group and a queue may have the same name, and a dead letter does not say which of them stored
+/// it. The queue's own report about the event then decides.
 fn attach_letter(groups: &mut Vec<Group>, name: String, letter: Letter) {
     let group = groups.iter().position(|it| it.group == name && !it.is_queue);
     let queue = groups.iter().position(|it| it.group == name && it.is_queue);
-    let owner = queue.or(group);
+
+    let owner = match (group, queue) {
+        (Some(group), Some(queue)) => {
+            let queue_may_have_failed =
+                matches!(groups[queue].state, State::NotHandled | State::Settled);
+            // Even if the queue has failed, the group may have failed too.
+            if groups[group].state == State::Handled {
+                groups[group].state = State::Committed;
+            }
+            Some(if queue_may_have_failed { queue } else { group })
+        }
+        _ => group.or(queue),
+    };
 
     let state = State::DeadLetter;
     let dead_letter = Some(letter);
