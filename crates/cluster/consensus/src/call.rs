@@ -9,7 +9,8 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use quipu_types::NodeId;
 
-/// The kind of [`crate::Consensus::call_address`]. It is the only request without a hello.
+/// The call kind that [`crate::Consensus::call_address`] sends. It is the only request between
+/// nodes that carries no hello, because its sender may have no node id yet.
 pub const CALL_BY_ADDRESS: u32 = 0x0006;
 
 /// Handles one kind of call.

@@ -264,8 +264,9 @@ impl Consensus {
         self.peers.is_heard(node)
     }
 
-    /// Whether this node or one of its peers receives messages from a node. Clients may reach it
-    /// although one link between two nodes is broken.
+    /// Whether this node or one of its peers receives messages from `node`. The reports of peers
+    /// count because only the link between `node` and this node may be broken, in which case
+    /// clients can still reach `node`.
     #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
         self.peers.is_up(node)

@@ -37,7 +37,8 @@ impl End {
     }
 
     fn rejected_by(address: &str, rejection: Rejection) -> Self {
-        // A process without a node id is not the peer, so it cannot judge this node.
+        // `NotJoined` comes from a process that has no node id yet. That process is not the peer,
+        // so the peer counts as unreachable, and not as having rejected this node.
         if rejection == Rejection::NotJoined {
             return Self::absent(address, rejection);
         }
@@ -47,7 +48,7 @@ impl End {
 
 /// A warning is logged when a peer has been unreachable for this long.
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(5);
-/// Interval at which that warning is repeated.
+/// Interval at which the warning about an unreachable peer is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps reconnecting to a peer, with exponential backoff. The backoff has jitter so that nodes do

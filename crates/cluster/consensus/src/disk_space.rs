@@ -208,7 +208,7 @@ impl DiskSpace {
 /// The disk space that a write needs, in bytes.
 struct Needed {
     now: u64,
-    /// Needed when a snapshot is installed.
+    /// Additional bytes that will be needed when the received snapshot is installed. 0 for entries.
     later: u64,
 }
 

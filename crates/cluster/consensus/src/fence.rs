@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use quipu_peer_proto::Fence;
 use quipu_types::{NodeId, Term};
 
-/// Maximum number of senders on record. It is far above the size of a cluster, but a node that asks
-/// to join can claim any id.
+/// Maximum number of senders whose epoch is remembered. At the limit, all epochs are forgotten. No
+/// cluster is this large, but a joining node can claim any id, so the map needs a bound.
 const SENDERS_MAX: usize = 4_096;
 
 /// The epoch of this node, and the highest epoch received from each other node.

@@ -26,10 +26,12 @@ pub struct PeerIdentity {
 
 impl PeerIdentity {
     /// Whether this process started on a directory that was copied while `other`, which is still
-    /// running, was using it. The lock on a directory rules out that both use the same one.
+    /// running, was using it. The start history of the copy then contains the current start of
+    /// `other`. The two cannot share one directory, because it is locked.
     ///
-    /// A process with the same address does not count. It is more likely a restart, with a late
-    /// message from the previous process, and a copy finds the original by probing that address.
+    /// Returns false if both have the same address. This process is then more likely a restart, and
+    /// `other` its predecessor, of which a message arrived late. A real copy with the same address
+    /// detects the original by probing that address.
     #[must_use]
     pub fn is_copy_of(&self, other: &Self) -> bool {
         let Some((_current, earlier_starts)) = self.starts.ids().split_last() else { return false };

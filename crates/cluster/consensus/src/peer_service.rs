@@ -197,7 +197,8 @@ impl PeerRpc for Service {
     ) -> Result<Response<proto::CallReply>, Status> {
         let (_, call, request) = request.into_parts();
         let from = if request.kind == CALL_BY_ADDRESS {
-            // The holder of one node's certificate must not obtain other ids.
+            // This call can obtain a node id. Reject a certificate that names one node, so that its
+            // holder cannot obtain further ids.
             let encryption = &self.consensus.peer_table().config().encryption;
             secure::check_sender(encryption, session_of(&call), NodeId::UNASSIGNED)?;
             quipu_connections::mark_valid();

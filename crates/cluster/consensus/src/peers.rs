@@ -372,7 +372,7 @@ impl Peers {
     }
 
     /// Whether a previously heard node is now unreachable: both connections are broken, it is
-    /// silent, or this node has been unable to connect to it for as long as it may be silent.
+    /// silent, or this node has been unable to connect to it for `silence_max`.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
         self.peer(node).is_some_and(|peer| self.has_lost(&peer))
     }

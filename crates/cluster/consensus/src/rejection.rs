@@ -90,8 +90,9 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Whether the rejection counts towards stopping the sender. Any other rejection may be due to
-    /// a receiver that has not caught up with the cluster.
+    /// Whether the rejection is expected to last. A node stops if enough peers keep giving it final
+    /// rejections. A rejection that is not final may only mean that the receiver has not caught up
+    /// with the cluster.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         match self {

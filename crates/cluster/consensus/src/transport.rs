@@ -12,11 +12,13 @@ use crate::config::Config;
 use crate::peer_channel::PeerChannel;
 use crate::secure;
 
-/// Large enough that a snapshot never waits for a window update on a fast network.
+/// The HTTP/2 flow-control window of one call, in bytes. It is large enough that a snapshot never
+/// waits for a window update on a fast network.
 const STREAM_WINDOW: u32 = 8 << 20;
-/// Large enough for one snapshot stream plus concurrent calls.
+/// The HTTP/2 flow-control window of a connection, in bytes. It is large enough for one snapshot
+/// stream plus concurrent calls.
 const CONNECTION_WINDOW: u32 = 32 << 20;
-/// Larger frames mean fewer headers and fewer writes.
+/// Maximum size of an HTTP/2 frame, in bytes. Larger frames mean fewer headers and fewer writes.
 const FRAME_MAX: u32 = 1 << 20;
 /// Maximum number of concurrent calls per connection.
 const STREAMS_MAX: u32 = 256;

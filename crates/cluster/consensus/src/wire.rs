@@ -21,7 +21,8 @@ use crate::type_config::{LogId, RaftVote, TypeConfig, entry_id, log_id};
 
 /// The peer protocol version of this release. Other versions are rejected.
 const VERSION: u32 = 4;
-/// Smaller payloads are copied, because a slice would keep its whole frame in memory.
+/// Minimum size of a received payload that keeps sharing the buffer of its frame. Smaller payloads
+/// are copied, because a slice would keep the whole frame in memory.
 const SLICE_BYTES_MIN: usize = 4 << 10;
 
 /// Maximum length of the address that a node advertises.

@@ -38,10 +38,12 @@ pub const NOT_COVERED: [&str; 7] = [
 ];
 /// Aggregates keep their snapshots in a second store with this suffix.
 const SNAPSHOTS_SUFFIX: &str = ".snapshots";
-/// Each pattern is compared with all topics.
+/// Maximum number of topic patterns in one request. It bounds the work, because each pattern is
+/// compared with all topics.
 const PATTERNS_MAX: usize = 100;
 const CALLS_IN_FLIGHT_MAX: usize = 32;
-/// An erasure that takes longer is reported. A killed backup delays one by 5 minutes.
+/// The age from which an incomplete erasure causes a warning. It is well above the 5 minutes for
+/// which the view of a killed backup can delay an erasure.
 const SLOW_MINUTES: i64 = 15;
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 const MINUTE_MS: i64 = 60_000;
@@ -276,8 +278,9 @@ impl ErasureService {
         Ok(Arc::new(Erasure { id, ..erasure }))
     }
 
-    /// Reads the end offsets of the topics, and checks that no key is a live stream of a store. The
-    /// check comes second, so that a stream that is created after it starts above those offsets.
+    /// Reads the end offsets of the topics, below which records will be erased, and checks that no
+    /// key names a live stream of a store. The offsets are read first. A stream that is created
+    /// after the check therefore starts above them, and is not erased.
     async fn erasable_ends(
         &self,
         topics: &Topics,
@@ -406,7 +409,8 @@ impl ErasureService {
         futures::future::join_all(statuses).await
     }
 
-    /// Reports an erasure that is slow or waits for a node that is down. Only the controller does.
+    /// The warning about an erasure that is slow or waits for a node that is down. Returns `None`
+    /// on all nodes but the controller, so that the warning is listed once.
     pub fn warning(&self) -> Option<NodeWarning> {
         let image = self.node.image();
         let node = &self.node;

@@ -60,8 +60,9 @@ fn serve_peers(service: &Arc<ErasureService>) {
 
 struct Task {
     service: Arc<ErasureService>,
-    /// Old records enter the journal again only when something moves, so the journal is cleared
-    /// once for each erasure and placement.
+    /// The erasure and the placement of replicas for which this node last cleared its journal. Old
+    /// records enter the journal again only when something moves, so later rounds with the same
+    /// placement need not clear it.
     journal_cleared_for: Option<ErasurePlacement>,
     log: LogLimiter,
 }
@@ -157,7 +158,8 @@ impl Task {
         id: u64,
         replicas: Vec<Searched>,
     ) -> Result<(), String> {
-        // `image` is older than the findings of this round.
+        // `image` was taken before this round's findings were stored. Read the erasure from the
+        // latest image, so that its ranges include them.
         let latest_image = self.service.node.image();
         let Some(erasure) = latest_image.erasures.get(id) else { return Ok(()) };
 

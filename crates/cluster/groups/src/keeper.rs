@@ -26,13 +26,14 @@ const TICK: Duration = Duration::from_millis(500);
 /// If a tick is this late, this node is assumed to have been paused and unable to receive
 /// heartbeats.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
-/// Interval between sweeps for expired positions.
+/// Interval between sweeps. A sweep removes expired groups, and positions in deleted topics.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// The age at which the group of settled dead letters is renewed.
+/// How long the group that records settled dead letters may be unused before an empty offset commit
+/// resets its age. Without that commit, it could expire like any unused group.
 const RENEW_AFTER_MS: u64 = 24 * 3_600_000;
 /// A new leader waits this long before it expires any group.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
-/// Timeout of a sweep.
+/// Timeout of a sweep, and of the offset commits that keep groups from expiring.
 const SWEEP_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs the periodic work for a shard's groups while this node is the leader, until cancelled.

@@ -30,7 +30,8 @@ pub struct MeasuredLag {
 
 #[derive(Default)]
 pub(crate) struct Measurements {
-    /// For each shard that this node leads, with the term of the measurement.
+    /// The latest measurement of the groups of each shard that this node leads, with the term in
+    /// which it was taken.
     pub(crate) shards: BTreeMap<ShardId, (Term, Arc<MeasuredGroups>)>,
     /// Until this monotonic time, the groups are measured more often.
     pub(crate) watched_until: Duration,

@@ -34,7 +34,7 @@ const PROCESSING_TIMEOUT_MS_BOUNDS: RangeInclusive<u32> = 1_000..=86_400_000;
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// How long a heartbeat waits while the coordinator cannot reach a quorum.
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
-/// How often it checks in that time.
+/// How often a waiting heartbeat checks whether a quorum is reachable again.
 const MAJORITY_POLL: Duration = Duration::from_millis(250);
 /// Heartbeats per session timeout.
 const HEARTBEATS_PER_SESSION: u32 = 10;
@@ -384,8 +384,8 @@ impl Membership {
         };
         let temporary = leaving == Leaving::Temporarily;
 
-        // `joined` is not needed here, because the session check in `beat` has confirmed that this
-        // stream belongs to the current membership.
+        // `joined` is not needed here, because the session check in `handle_heartbeat` has
+        // confirmed that this stream belongs to the current membership.
         let leave = Leave { member: self.member.clone(), reason, temporary, joined: None };
         self.coordinator.change_group(&self.shard, &self.group, Change::Leave(leave)).await?;
         if !temporary {

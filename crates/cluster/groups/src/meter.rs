@@ -27,7 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// For this long after a request for the measurements, the groups are measured at every poll.
 const WATCHED_FOR: Duration = Duration::from_secs(15);
-/// Those additional measurements take at most this fraction of the time.
+/// Limits the additional measurements during [`WATCHED_FOR`] to `1 / WATCHED_SHARE_DIVISOR` of the
+/// time, so that slow measurements do not run back to back.
 const WATCHED_SHARE_DIVISOR: u32 = 10;
 /// Timeout for one measurement of all groups.
 const MEASURE_WAIT: Duration = Duration::from_secs(10);
@@ -313,7 +314,8 @@ impl Sample {
             .collect()
     }
 
-    /// The group's figures in these topics, which continue the histories of `before`.
+    /// The group's member count and its lag in each of `topics`. Each lag is added to the history
+    /// from `before`, which is the group's previous measurement.
     fn measured(
         &self,
         topics: &[&Arc<TopicRecord>],

@@ -35,7 +35,8 @@ pub struct CommitCommand {
     pub sequence: u64,
     /// The positions to store.
     pub positions: Vec<CommitPosition>,
-    /// Whether a commit from outside the group leaves the positions that are already further.
+    /// If true, a stored position that is ahead of the given one is kept. It is ignored for the
+    /// commit of a member.
     pub only_forward: bool,
 }
 

@@ -59,7 +59,8 @@ pub struct Init {
     pub id: String,
     /// How long a transaction may stay open. Unit: milliseconds.
     pub timeout_ms: i64,
-    /// What the producer has had so far. `None` for one that has just started, which fences any other.
+    /// The producer id and epoch that the producer has used so far. `None` for a producer that has
+    /// just started, which fences every other producer of the transactional id.
     pub current: Option<(ProducerId, ProducerEpoch)>,
     /// As [`Sender::connection`].
     pub connection: Option<ConnectionId>,
@@ -85,8 +86,8 @@ pub(crate) fn start(coordinator: &Arc<Coordinator>, shard: &Shard, tasks: &TaskG
     tasks.spawn("transaction-orphans", OnExit::StopNode, orphans);
 }
 
-/// For all operations: dropping the future does not cancel a command that it has queued, and an
-/// error whose effect is unknown may be followed by the same request.
+/// The operations on transactions. Dropping the future of one does not cancel a command that it has
+/// queued. After an error whose effect is unknown, it is safe to repeat the request.
 impl Coordinator {
     /// The node that coordinates a transactional id. See [`Self::find_coordinator`].
     ///
@@ -96,8 +97,11 @@ impl Coordinator {
         self.find_coordinator(self.transactional_id(id)?.as_str()).await
     }
 
-    /// Fences the earlier producers of an id, and waits until their transaction has ended. The id
-    /// gets `fresh` if it is new, has used up its epochs, or has a producer id that `is_foreign`.
+    /// Fences the earlier producers of a transactional id, and waits until their transaction has
+    /// ended.
+    ///
+    /// `fresh` is an unused producer id. It is assigned if the transactional id is new, if its
+    /// epochs are exhausted, or if `is_foreign` returns true for its stored producer id.
     ///
     /// # Errors
     /// An invalid id or timeout, `Fenced` if `current` was replaced, or `TransactionEnding`.
@@ -303,7 +307,9 @@ impl Coordinator {
         self.coordinated(self.transactional_id(id)?.as_str())
     }
 
-    /// Applies the command of a producer, unless it may be late. Returns its transaction.
+    /// Proposes a producer's command, and returns the key of its transaction. Fails with
+    /// `OtherConnection` if the request may have been delayed on an abandoned connection (see
+    /// `connections.rs`).
     async fn propose_for(
         &self,
         sender: &Sender,
@@ -315,7 +321,8 @@ impl Coordinator {
         let term = Leadership::of(shard).term;
         let command = encode_in_term(term, Command::Transaction { id: id.clone(), command })?;
 
-        // A fenced producer must not disturb the current one. Apply rejects its command.
+        // Only the current producer is subject to the connection rule. A fenced producer would
+        // otherwise replace the connection on record. Apply rejects its command anyway.
         let current =
             shard.groups().read(|groups| groups.transactions().get(id).map(|row| row.current()));
         let is_current = current == Some((sender.producer, sender.epoch));

@@ -55,7 +55,8 @@ pub struct Read {
     pub shard: ShardId,
     pub partition: PartitionId,
     pub from: Offset,
-    /// The first batch is returned whatever its size.
+    /// Maximum total size of the returned batches. The first batch is returned even if it is
+    /// larger.
     pub bytes_max: usize,
 }
 

@@ -99,7 +99,8 @@ async fn compact_partitions(
         let is_leased = damages.leases.is_leased(partition, local.clock.monotonic());
         let tombstone_ms = if is_leased { u64::MAX } else { topic.config.tombstone_ms };
 
-        // The end is read first, so that it also bounds a view that is taken during the round.
+        // Compaction must ignore records beyond the end of any backup's view. Read the partition's
+        // end before the views: a view that is taken later cannot end below it.
         let end = handle.last_stable();
         let until = damages
             .views

@@ -22,7 +22,7 @@ use crate::damage::Damages;
 use crate::host::OpenShard;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of a command, and of a replica that catches up.
+/// Timeout of a command to a shard, and of the wait for a local replica to catch up.
 const STEP_WAIT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, String>;
@@ -31,7 +31,8 @@ type Result<T> = std::result::Result<T, String>;
 pub struct Erasing {
     pub(crate) local: Arc<Node>,
     pub(crate) damages: Arc<Damages>,
-    /// Weak, because it owns the journal, which is closed as soon as the tasks have stopped.
+    /// Lists the replicas on this node's disk. The reference is weak because the opener owns the
+    /// journal, which must close as soon as the node's tasks have stopped.
     pub(crate) opener: Weak<dyn OpenShard>,
     /// What the node does or waits for.
     pub status: Mutex<String>,
@@ -106,7 +107,8 @@ impl Erasing {
                 let not_open = || format!("{name} is not open yet");
                 let shard = self.local.shards.get(shard).ok_or_else(not_open)?;
                 let handle = shard.partition(partition).ok_or_else(not_open)?;
-                // A backup that does not know the erasure must not get a value without its tombstone.
+                // Do not erase while the log is being copied. A backup that started before the
+                // erasure could otherwise copy a value, and then miss its erased tombstone.
                 if handle.eraser().is_held() {
                     return Err(format!("a backup or another replica is copying {name}"));
                 }

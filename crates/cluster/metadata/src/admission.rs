@@ -59,7 +59,8 @@ impl Admission {
             // An unknown id belongs to a joining node. Admit the joining node only after the local
             // node has received the metadata of its own cluster.
             None if self.images.image().is_formed() => Ok(()),
-            // That metadata may have to come from a member that is not a founder.
+            // The local node has no metadata yet, and knows only the founders. Admit any member of
+            // the cluster, because the leader that must send the metadata may not be a founder.
             None if sender.cluster != ClusterId::default() => Ok(()),
             None => Err(Rejection::NoMetadata { sender: node }),
         }

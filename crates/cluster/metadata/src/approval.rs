@@ -116,7 +116,8 @@ pub(crate) fn required(
         return None;
     }
 
-    // A worker creates its dead-letter topic when it needs it, and would stop if it had to wait.
+    // The dead-letter topic of a usable topic needs no approval. A worker creates it on demand, and
+    // would stop if it had to wait for a ticket.
     if dead_letter_source(image, name).is_some_and(|source| !source.awaits_approval()) {
         return None;
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quipu_audit::{ChainId, Head};
 
-/// A node starts a chain only when it has lost its audit file, so this many are never reached by
-/// accident.
+/// Maximum number of chains whose heads are kept for one node. A node starts a new chain only when
+/// it has lost its audit file, so the limit is never reached by accident.
 const CHAINS_PER_NODE_MAX: usize = 64;
 
 /// The last reported record of each chain. The heads of a removed node are kept.

@@ -57,11 +57,12 @@ pub enum Command {
         /// The nodes at the same peer address, which are decommissioned. The proposer has confirmed
         /// that they are down.
         replaces: BTreeSet<NodeId>,
-        /// The shards whose majority the proposer has confirmed. Its image may have lacked some.
+        /// The shards for which the proposer has confirmed a majority without the replaced nodes.
+        /// They are listed because the proposer's image may have lacked some shards.
         confirmed: BTreeSet<ShardId>,
     },
-    /// Creates shards of a class (a replication factor) until every node leads its target number of
-    /// such shards.
+    /// Creates shards with a replication factor, until every node leads its target number of shards
+    /// with that factor.
     CreateShards {
         /// The replication factor.
         class: u8,
@@ -118,14 +119,14 @@ pub enum Command {
         /// The new state.
         state: NodeState,
     },
-    /// Drains a node, unless a node on which the proposer counted has been drained or restarted
-    /// since.
+    /// Drains a node. The proposer has checked that the nodes in `counted` keep the shards
+    /// available. The command is rejected if one of them has been drained or restarted since.
     DrainNode {
         /// The node.
         node: NodeId,
         /// Its drained state.
         state: NodeState,
-        /// The other nodes that were to keep running.
+        /// The other nodes that must keep running, each with the start that the proposer saw.
         counted: Vec<(NodeId, StartId)>,
     },
     /// Decommissions a node. Topics with more replicas than there are remaining nodes are reduced
@@ -252,7 +253,7 @@ pub enum Command {
     },
     /// Records which services publish and handle which event types.
     Announce {
-        /// At most 100.
+        /// The announcements to record, at most 100.
         announcements: Vec<quipu_types::announcement::Announcement>,
         /// The current day (UTC), in days since 1970.
         day: u32,
@@ -313,7 +314,8 @@ pub struct NewTopic {
     pub replication: Option<u8>,
     /// Settings other than the defaults.
     pub config: Vec<Setting>,
-    /// The creator, if it may not approve the topic.
+    /// The principal that creates the topic. If a policy requires a ticket, another principal must
+    /// approve the topic. With `None`, the topic needs no approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_by: Option<quipu_access::Principal>,
 }
@@ -422,7 +424,8 @@ pub enum Outcome {
     SchemasChanged(Option<Registered>),
     /// The step of a restore was applied.
     Restored {
-        /// The entries that the cluster has in another form, and keeps.
+        /// Describes the entries of the backup that were not restored, because the cluster has a
+        /// different entry with the same name.
         kept: Vec<String>,
     },
     /// The announcements were recorded.

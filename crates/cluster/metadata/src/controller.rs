@@ -169,10 +169,10 @@ impl Controller {
     }
 }
 
-/// Returns a class (a replication factor) that needs more shards. The candidates are the cluster's
-/// default class and every class that already has shards. A class that a topic uses already has
-/// shards, but may need more after nodes have joined. Returns `None` until all founding nodes have
-/// registered, so that the shards of those nodes are created together.
+/// Returns a replication factor that needs more shards. The candidates are the cluster's default
+/// factor and every factor that already has shards. A factor that a topic uses already has shards,
+/// but may need more after nodes have joined. Returns `None` until all founders have registered, so
+/// that the shards of those nodes are created together.
 fn class_to_grow(image: &Image) -> Option<u8> {
     if image.pending_founders() > 0 {
         return None;

@@ -15,19 +15,19 @@ use quipu_types::{NodeId, OperationError, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 const KEPT_MAX: usize = 100;
-/// Fewer erasures are kept if they have more keys, partitions and findings than this, because each
-/// checkpoint of the metadata writes all of them.
+/// Maximum total number of keys, partitions and findings in the stored erasures. Beyond it, the
+/// oldest erasures are dropped, because each checkpoint of the metadata writes all of them.
 const ITEMS_MAX: usize = 120_000;
 
 /// The last erasures. Only the newest can be incomplete. Names of fields are persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erasures {
-    /// Oldest first.
+    /// The stored erasures, oldest first.
     kept: Vec<Arc<Erasure>>,
     /// Counts the rounds of all erasures.
     round: u64,
-    /// The placement for which the nodes in `done` have reported.
+    /// The checksum [`Round::placement`] with which the nodes in `done` have reported.
     placement: u32,
     /// The nodes that have finished the current round.
     done: BTreeSet<NodeId>,
@@ -35,7 +35,7 @@ pub struct Erasures {
     has_found: bool,
 }
 
-/// What a node's search was based on.
+/// Identifies a round, and the placement of replicas under which a node searched in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Round {
@@ -44,11 +44,11 @@ pub struct Round {
     pub placement: u32,
 }
 
-/// Each change may be repeated. Names are persisted; never reuse one.
+/// A step of an erasure. Applying it again is harmless. Names are persisted; never reuse one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum ErasureChange {
-    /// Apply assigns the id.
+    /// Starts an erasure. Its `id` is ignored, because the state machine assigns one.
     Start(Box<Erasure>),
     Found {
         id: u64,
@@ -74,7 +74,7 @@ pub enum ErasureRefusal {
 }
 
 impl Erasures {
-    /// Oldest first.
+    /// The stored erasures, oldest first.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Erasure>> {
         self.kept.iter()
     }

@@ -34,7 +34,8 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// node keeps its connections open.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(3);
 
-/// One of this many attempts ignores the last known leader, which may be stale.
+/// Every `OTHER_NODE_EVERY`-th attempt of a proposal goes to a connected peer in turn, instead of
+/// to the last known leader, which may be stale.
 const OTHER_NODE_EVERY: usize = 4;
 
 /// A handle to the metadata of the cluster, usable on any node. Cheap to clone.
@@ -242,8 +243,8 @@ impl Metadata {
         if peers.is_empty() {
             return None;
         }
-        // Without the second term, the attempts that ignore the leader would all go to the same one
-        // of two or four peers.
+        // The attempts that ignore the leader are `OTHER_NODE_EVERY` apart. With two or four peers,
+        // `attempt` alone would select the same peer for all of them, so add the quotient.
         let turn = attempt + attempt / OTHER_NODE_EVERY;
         Some(peers[turn % peers.len()].node)
     }
@@ -359,7 +360,8 @@ impl Metadata {
         let image = Image::clone(&self.image());
         let version = image.version;
         let mut state = State { image, ..State::default() };
-        // The counters are not in the image, and a new shard must not replace an existing one.
+        // The image lacks the id counters. Derive `next_shard` from it, so that a shard that the
+        // command creates does not get the id of an existing one.
         if let Some(last) = state.image.shards.keys().max() {
             state.next_shard = last.get() + 1;
         }

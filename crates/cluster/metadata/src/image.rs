@@ -68,8 +68,9 @@ pub struct Image {
     pub last_backup_ms: Option<i64>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
-    /// The shard of each coordinator slice. Consumer groups are hashed by name to a fixed number of
-    /// slices. Empty until shards exist.
+    /// The shards that coordinate consumer groups, indexed by *slice*. A slice is one of a fixed
+    /// number of hash buckets for group names, and a shard may have several. Empty until shards
+    /// exist.
     pub slices: Vec<ShardId>,
     /// The settings that topics inherit by name pattern.
     pub policies: Arc<Policies>,
@@ -108,7 +109,7 @@ pub struct ReplicaMove {
 pub struct ShardRecord {
     /// The shard's replicas. The first is the preferred leader.
     pub replicas: Vec<(ReplicaId, NodeId)>,
-    /// The replication factor that the shard was created for.
+    /// The number of `replicas`. A move to more or fewer nodes changes it.
     pub class: u8,
     /// Outgoing replicas, which are removed once `replicas` have taken over.
     pub leaving: Vec<(ReplicaId, NodeId)>,
@@ -389,7 +390,7 @@ impl Image {
         self.slices.get(usize::try_from(slice).ok()?).copied()
     }
 
-    /// The shards created for a replication factor.
+    /// The shards that have a replication factor.
     pub fn shards_of_class(&self, class: u8) -> impl Iterator<Item = (ShardId, &ShardRecord)> {
         self.shards
             .iter()

@@ -9,13 +9,15 @@ use serde::{Deserialize, Serialize};
 
 /// The lowest epoch of a restore. The epochs in stored batches count elections, and are lower.
 const EPOCH_MIN: i32 = 1 << 29;
-/// With this step, epochs last until the year 2106.
+/// The epoch of a restore is the time since 1970 in units of this many milliseconds. With this
+/// unit, epochs fit into an `i32` until the year 2106.
 const EPOCH_STEP_MS: i64 = 2_000;
 
 /// The origin of a restored topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
-    /// Derived from the time, so that it also exceeds the epochs of restores in lost clusters.
+    /// The leader epoch of the restored topic. It is derived from the time of the restore, so that
+    /// it also exceeds the epochs of earlier restores of which this cluster knows nothing.
     epoch: i32,
     /// The epoch of the topic that was backed up, if that was itself restored.
     parent: Option<i32>,

@@ -46,8 +46,8 @@ pub struct Placed {
 }
 
 /// Returns the replica sets of the shards to create, so that every node is the preferred leader of
-/// `leaders_per_node` shards with replication factor `class`. The result is empty if there are
-/// fewer than `class` nodes.
+/// `leaders_per_node` shards with the given replication factor. The result is empty if there are
+/// fewer nodes than that factor.
 ///
 /// - Leaders are assigned round-robin, so each node leads the same number of shards.
 /// - Followers are chosen by three criteria, in order: the node's rack is not yet in the set; the
@@ -144,9 +144,10 @@ pub fn replace(
 /// The load assigned to each node so far.
 struct Load<'a> {
     racks: BTreeMap<NodeId, &'a str>,
-    /// For each node, the number of shards of this class for which it is the preferred leader.
+    /// For each node, the number of shards for which it is the preferred leader. Only shards with
+    /// the replication factor that is being placed count.
     leaders: BTreeMap<NodeId, u32>,
-    /// For each node, the number of its replicas of all classes.
+    /// For each node, the number of its replicas, whatever their replication factor.
     replicas: BTreeMap<NodeId, u32>,
     /// How often each (leader, follower) pair occurs.
     pairs: BTreeMap<(NodeId, NodeId), u32>,
@@ -280,7 +281,7 @@ impl<'a> Load<'a> {
 }
 
 /// Chooses a shard for each of `count` partitions, least loaded first, with ties broken by id.
-/// `loads` lists the shards of the class with their partition counts.
+/// `loads` lists the shards with the topic's replication factor, and their partition counts.
 ///
 /// Empty if there are no shards.
 #[must_use]

@@ -63,7 +63,8 @@ impl Creation {
         creation
     }
 
-    /// The nearest valid `min-insync`, because the creator may choose another replication factor.
+    /// The `min-insync` of a new topic: the policy's value, limited to the range from a majority to
+    /// `replication`. The creator may have chosen another replication factor than the policy's.
     pub(crate) fn min_insync(self, replication: u8) -> u8 {
         self.min_insync.unwrap_or(0).min(replication).max(majority(replication))
     }
@@ -127,7 +128,7 @@ impl Policies {
 
     /// The settings that a topic with this name inherits, each with the pattern that supplies it.
     fn inherited(&self, name: &str) -> BTreeMap<ConfigKey, (&TopicPattern, Setting)> {
-        // Otherwise a policy for `*` could shorten the retention of the audit log.
+        // The audit topic inherits nothing, so that a policy for `*` cannot shorten its retention.
         if name == quipu_types::TopicName::AUDIT {
             return BTreeMap::new();
         }
@@ -213,7 +214,8 @@ impl Image {
             {
                 return Origin::Policy((*pattern).clone());
             }
-            // The policy from which the topic got this value has changed since.
+            // This `min-insync` was copied from a policy when the topic was created, and no policy
+            // has the value any more. It is not the default, so report it as the topic's own.
             if key == ConfigKey::MinInsync && config.min_insync > majority(topic.replication) {
                 return Origin::Topic;
             }

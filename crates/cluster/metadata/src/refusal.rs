@@ -212,7 +212,7 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
     },
-    /// The check of a drain no longer holds.
+    /// A node was drained, restarted or decommissioned after the proposer had found the drain safe.
     #[error("the state of a node changed while the drain of node {node} was checked: repeat it")]
     #[op(NodeNeeded, node)]
     DrainOutdated {

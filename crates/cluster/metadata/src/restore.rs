@@ -27,11 +27,13 @@ const PART_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RestoreChange {
-    /// Places a topic that has its new id, name and mark, and overrides settings with `set`.
+    /// Creates a topic, and assigns its partitions to shards. `record` already has its new id and
+    /// name, and `restoring` is set. `set` overrides its settings.
     Topic { record: Box<TopicRecord>, set: Vec<Setting> },
     /// Adds the entries that the cluster lacks.
     Settings { backup: String, entries: Vec<Entry> },
-    /// Removes the marks of topics whose partitions the proposer has found complete.
+    /// Opens topics to clients, by clearing their `restoring`. The proposer has checked that all
+    /// their partitions are complete.
     Finish(Vec<TopicId>),
 }
 

@@ -105,8 +105,9 @@ impl Target {
                 plan.remove.insert(*node, address.clone());
             }
 
-            // A leaving node at a listed address may need a successor at that address, which starts
-            // only after the removal has returned. So a removal does not wait for such a node.
+            // With `remove_only`, do not wait for a leaving node whose address is still in the
+            // target. Its replicas may need a new node at that address, which is started only after
+            // the removal has returned.
             let awaits_successor =
                 self.remove_only && self.addresses.contains(&address.to_ascii_lowercase());
             if !stays && !awaits_successor {
@@ -124,7 +125,8 @@ impl Target {
         if !self.remove_only {
             let is_available = staying.iter().all(|it| image.nodes[it].state.may_lead());
             plan.add_growth(image, voters, is_available && down.is_empty());
-            // A node gets its id before it has started, and its replicas only afterwards.
+            // A node that is down and has no replica in use may be new: a joining node gets its id
+            // before it has started, and its replicas only afterwards. Wait for it.
             for node in down {
                 let is_new = image.used_shards_on(node).next().is_none();
                 if is_new && needs_rebalance(image) {

@@ -193,7 +193,8 @@ fn execute(
         }
         Command::Restore(change) => restore::change(state, version, change)?,
         Command::RecordBackup { taken_at_ms } => {
-            // Not the maximum, which would keep the time of a clock that once ran ahead.
+            // Overwrite the stored time even if it is later. Otherwise a time from a clock that
+            // once ran ahead would hide all following backups.
             state.image.last_backup_ms = Some(taken_at_ms);
             Outcome::BackupRecorded
         }
@@ -327,7 +328,7 @@ fn check_replication(image: &Image, given: u8) -> Result<(), Refusal> {
     Err(Refusal::InvalidReplication { given, max, nodes })
 }
 
-/// Creates the missing shards of a class (a replication factor).
+/// Creates the missing shards with a replication factor.
 fn create_shards(state: &mut State, class: u8, rule: Rule) -> Vec<ShardId> {
     debug_assert!(
         check_replication(&state.image, class).is_ok(),
@@ -360,7 +361,7 @@ pub(crate) fn sites(image: &Image) -> Vec<Site> {
 }
 
 /// The replica sets of the shards to create, so that every node leads its target number of shards
-/// of a class.
+/// with a replication factor.
 pub(crate) fn missing_shards(image: &Image, class: u8, rule: Rule) -> Vec<Vec<NodeId>> {
     placement::shards(rule, &sites(image), &placed(image), class, image.shards_per_node)
 }
@@ -519,8 +520,8 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
     Ok(())
 }
 
-/// Chooses a shard of the class for each of `count` partitions, creating shards if the class has
-/// none.
+/// Chooses a shard with the replication factor for each of `count` partitions. Creates shards if
+/// none has that factor.
 fn place_partitions(state: &mut State, class: u8, count: u32, rule: Rule) -> Vec<ShardId> {
     if state.image.shards_of_class(class).next().is_none() {
         create_shards(state, class, rule);

@@ -47,7 +47,8 @@ pub const STOP_REPORT: u32 = 0x0130;
 /// Requests that a leader pause some shards for a backup point, and take their views.
 pub const BACKUP_HOLD: u32 = 0x0140;
 
-/// Requests that a leader end that pause, and confirm that the views were current throughout.
+/// Requests that a leader end the pause of [`BACKUP_HOLD`], and confirm that the views were current
+/// throughout.
 pub const BACKUP_RELEASE: u32 = 0x0141;
 
 /// Requests that a node drop its view of a backup point.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quipu_types::TimestampMs;
 use quipu_types::limits::{SUMMARY_POINTS, SUMMARY_STEP_MS};
 
-/// The current rate is the average over one to two such periods.
+/// The length of a measurement window. The current rate is the average since the start of the
+/// previous window, and so covers one to two windows.
 const RATE_WINDOW: Duration = Duration::from_secs(4);
 /// A reading that follows another sooner than this is ignored, because its rate would be noise.
 const READING_INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -98,7 +98,8 @@ impl Rule {
             ));
         }
 
-        // The text is first compiled alone, so that a stray parenthesis cannot close the group.
+        // Compile the text alone first. An unmatched `)` in it could otherwise close the `(?:`
+        // below, and escape the anchors.
         compile(text)?;
         compile(&format!("^(?:{text})$")).map(Self)
     }

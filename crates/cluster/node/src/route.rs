@@ -106,7 +106,8 @@ impl Node {
     pub async fn wait_for_leaders(&self, shards: &BTreeSet<ShardId>) {
         loop {
             let now = self.clock.monotonic();
-            // Each round checks all shards, because a node that stops loses them one by one.
+            // Check all shards again in each iteration. A node that stops gives up its leaderships
+            // one by one, so a shard that had a leader may have none now.
             let mut must_wait = false;
             for &shard in shards {
                 must_wait |= self.elections.observe(shard, self.is_electing(shard), now);

@@ -1,4 +1,5 @@
-//! Reads the records after each queue's cursor and proposes their entries, ahead of the receivers.
+//! Admission: the leader reads the records after each queue's cursor, and proposes an `Admit`
+//! command that gives them entries in the queue. Only a record with an entry can be delivered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,19 +17,22 @@ use crate::error::QueueError;
 use crate::led::{EntryShare, LedPartition};
 use crate::reader::Reader;
 
-/// The interval of commands that only move the cursor, and of checks whether a full shard has
-/// capacity again.
+/// How long a scan that finds nothing to admit may last before a command only advances the queue's
+/// cursor. Also the interval between checks whether a full shard has capacity for entries again.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a record that was found waits while the scan looks for more.
+/// The time after which a scan ends if it has found a record to admit. It bounds the delay of that
+/// record.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(20);
-/// Records and bytes after which a scan lets other tasks run.
+/// A scan lets other tasks run after this many records, or after [`STEP_BYTES`] bytes.
 const STEP_RECORDS: usize = 1_024;
 const STEP_BYTES: usize = 256 << 10;
 
-/// Reported as scanned after a failure, so that no call waits for the admission.
+/// The offset that a failed admission stores in [`LedPartition::scanned`]. It is above every
+/// record, so that no call waits for the admission while it pauses before its retry.
 const ALL_OFFSETS: Offset = Offset::new(u64::MAX);
 
-/// Keeps one admission in flight for each queue that needs one. `share` has the current entries.
+/// Keeps one admission in flight for each queue that needs one. `share` counts the partition's
+/// current entries against the limit of its shard.
 pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntryShare) {
     while !led.knows_time() {
         tokio::time::sleep(RETRY_SOON).await;
@@ -86,7 +90,8 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// The new entries stay reserved until the caller has counted them.
+    /// Runs the admission. Returns the queue, and the reservation for the new entries. The caller
+    /// must keep the reservation until the partition's own share includes those entries.
     async fn run(self) -> (Arc<QueueRecord>, Option<EntryShare>) {
         let reservation = match self.admit().await {
             Ok(reservation) => reservation,

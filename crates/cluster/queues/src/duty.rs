@@ -19,7 +19,8 @@ use crate::{admission, metrics, sync, wait};
 
 /// The longest interval between checks whether a partition of the image has opened.
 const OPEN_POLL_MAX: Duration = Duration::from_millis(500);
-/// Long enough for two comparisons of clocks in which one node does not respond.
+/// How long a partition waits for a trusted time before it is served with this node's own clock. It
+/// is long enough for two comparisons of clocks in which one node does not respond.
 const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 impl ShardDuty for Queues {
@@ -43,7 +44,8 @@ struct Duty {
     running: BTreeMap<PartitionId, Running>,
 }
 
-/// Dropping it stops the partition's task, and wakes the calls that wait for the partition.
+/// The handle of a partition's task. Dropping it stops the task, and wakes the calls that wait for
+/// the partition.
 struct Running {
     queues: Arc<Queues>,
     led: Arc<LedPartition>,
@@ -124,7 +126,8 @@ impl Duty {
             self.running.insert(partition, running);
         }
 
-        // No partition admits before the entries of all are counted.
+        // Start the tasks only now that the entries of all partitions are counted. A task that
+        // started earlier could admit records beyond the shard's limit.
         for (tasks, task) in new_tasks {
             tasks.spawn("queues", OnExit::StopNode, task);
         }
@@ -162,7 +165,8 @@ impl Running {
                 sync::run(&led),
                 admission::run(&queues.reader, &led, share),
             );
-            // They end when the partition closes. The next image then stops this task.
+            // The four loops end when the partition closes. A return would stop the node, so wait
+            // until `reconcile` cancels this task.
             std::future::pending().await
         }
     }
@@ -174,7 +178,8 @@ impl Drop for Running {
 
         let partition = self.led.handle.id();
         let mut led = self.queues.led.write();
-        // The partition may have moved to another shard that this node leads.
+        // Remove only this task's own registration. If the partition has moved to another shard
+        // that this node leads, that shard's task has replaced it.
         if led.get(&partition).is_some_and(|current| Arc::ptr_eq(current, &self.led)) {
             led.remove(&partition);
         }

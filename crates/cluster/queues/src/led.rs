@@ -22,8 +22,9 @@ use crate::error::QueueError;
 /// Timeout of a command that no caller's deadline bounds.
 const COMMAND_WAIT: Duration = Duration::from_secs(30);
 
-/// Between two prunings of the [`Holders`], this many locks are granted, and one more for each
-/// [`PRUNE_ENTRIES_PER_LOCK`] entries. A longer scan is rarer, so its cost per call is constant.
+/// Minimum number of locks that are granted between two removals of ended locks from [`Holders`]. A
+/// removal scans all entries, so the number grows by one for each [`PRUNE_ENTRIES_PER_LOCK`]
+/// entries, which keeps the average cost per lock constant.
 const PRUNE_LOCKS_MIN: usize = 16;
 const PRUNE_ENTRIES_PER_LOCK: usize = 8;
 
@@ -31,14 +32,17 @@ pub(crate) struct LedPartition {
     pub(crate) node: Arc<Node>,
     pub(crate) shard: Shard,
     pub(crate) handle: PartitionHandle,
-    /// Closes when this node no longer leads the partition.
+    /// The latest record of the partition's topic. The channel closes when this node no longer
+    /// leads the partition.
     pub(crate) topic: watch::Receiver<Arc<TopicRecord>>,
     /// The sum of the shard's [`EntryShare`]s.
     pub(crate) shard_entries: Arc<AtomicUsize>,
-    /// For a queue whose admission pauses: the offset below which it has found nothing to admit.
+    /// For each queue whose admission is waiting, the offset below which it has found nothing to
+    /// admit. Calls need not wait for the admission of records below that offset.
     pub(crate) scanned: watch::Sender<BTreeMap<QueueId, Offset>>,
     pub(crate) holders: Mutex<Holders>,
-    /// When the partition is served even if no other node has reported its time.
+    /// The end of the wait for a trusted time. From then on the partition is served even if no
+    /// other node has reported its time.
     pub(crate) clock_wait: Deadline,
 }
 
@@ -68,8 +72,9 @@ impl LedPartition {
         self.handle.queues().borrow()
     }
 
-    /// Until a node that has just started compares clocks, its cluster time is its own clock. If
-    /// that were wrong, commands would deliver records early, or hide them for too long.
+    /// Whether commands may use this node's cluster time. Until a node that has just started
+    /// compares clocks, that time is its own clock. If the clock were wrong, commands would deliver
+    /// records early, or hide them for too long.
     pub(crate) fn knows_time(&self) -> bool {
         self.clock_wait.is_past(&self.node.clock) || self.node.trusted_time().is_some()
     }
@@ -87,7 +92,8 @@ impl LedPartition {
         self.state().admission(queue, self.node.cluster_time(), end, self.shard_capacity())
     }
 
-    /// Whether records below `end` may be about to get entries.
+    /// Whether `queue` may still admit records below `end`, so that a call that finds nothing ready
+    /// should wait.
     pub(crate) fn is_admitting(&self, queue: QueueId, end: Offset) -> bool {
         let is_scanned = self.scanned.borrow().get(&queue).is_some_and(|scanned| *scanned >= end);
         let is_created = self.state().get(queue).is_some();
@@ -107,7 +113,8 @@ impl LedPartition {
         Deadline::after(&self.node.clock, COMMAND_WAIT)
     }
 
-    /// The command is queued before this returns, and dropping the future does not cancel it.
+    /// Proposes a command for the partition's queues. The command is queued before this returns,
+    /// and dropping the future does not cancel it.
     pub(crate) fn propose(
         &self,
         command: Command,
@@ -116,8 +123,8 @@ impl LedPartition {
         let proposal = self.shard.change_queues(self.handle.id(), command, deadline);
         async move {
             match proposal.await? {
-                // The caller's retry learns from the metadata what has become of the partition or
-                // the queue.
+                // The shard does not have the partition or the queue. Return a retryable error: the
+                // retry finds out from the metadata whether it was moved or deleted.
                 None | Some(Reply::UnknownQueue) => Err(RouteError::NotReady.into()),
                 Some(reply) => Ok(reply),
             }

@@ -100,8 +100,9 @@ impl Queues {
     }
 }
 
-/// Counts and logs what each trim costs the queues. The replicated totals cannot be exported,
-/// because a change of leader would look like a new loss.
+/// Counts and logs the records that a trim deletes before a queue has settled them. The metric
+/// counts only what this leader sees. If it exported the replicated total, a new leader's series
+/// would jump to that total, which would look like a new loss.
 pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
     let totals = || -> BTreeMap<_, _> {
         let state = led.state();

@@ -20,10 +20,10 @@ use crate::reader::Reader;
 
 /// How long a call waits for a new queue or a new leader to catch up with the metadata and the log.
 pub(crate) const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
-/// How often it checks in that time.
+/// How often a waiting call checks whether the queue or the leader has caught up.
 pub(crate) const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
-/// Names a queue until it is reset or deleted.
+/// Identifies a queue. The reference becomes invalid when the queue is reset or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueRef {
     pub topic: TopicId,
@@ -71,7 +71,8 @@ impl Queues {
         Arc::new(Self { node, reader, led: RwLock::default(), activities: Arc::default() })
     }
 
-    /// Sets the function that has damaged records repaired. Only the first call has an effect.
+    /// Sets the callback that requests the repair of a corrupt offset. Only the first call has an
+    /// effect.
     pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
         let _ = self.reader.repair.set(Box::new(repair));
     }
@@ -103,7 +104,8 @@ impl Queues {
         activity
     }
 
-    /// Searches the metadata. A failure is reported only if confirmed metadata gives it too.
+    /// Calls `find` with the local image. That image may be stale, so after an error it calls
+    /// `find` again with an image that the metadata group has confirmed.
     pub(crate) async fn look_up<T>(
         &self,
         deadline: Deadline,

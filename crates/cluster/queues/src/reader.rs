@@ -18,12 +18,14 @@ use tokio::sync::Semaphore;
 use crate::error::QueueError;
 
 const CACHE_BYTES_MAX: usize = 64 << 20;
-/// What the cache's own structures and the allocator add to a batch.
+/// Estimated memory of a cached batch in addition to its own size, for the cache's structures and
+/// the allocator.
 const CACHE_OVERHEAD_BYTES: usize = 256;
 /// The largest batch that is decompressed without a change of thread. It takes a fraction of a
 /// millisecond.
 const INLINE_BYTES_MAX: usize = 128 << 10;
-/// How long a failed read counts as a problem. Queues repeat it sooner than that.
+/// How long a failed read is reported as a health problem. Queues retry sooner than that, so a
+/// lasting failure is reported without interruption.
 const FAILURE_SHOWN: Duration = Duration::from_secs(5);
 
 /// With this limit, a read returns only the batch that contains the offset.

@@ -26,10 +26,12 @@ const ADMISSION_WAIT: Duration = Duration::from_millis(250);
 /// After this time a call starts no further read, and returns the records that it has. It is a
 /// quarter of the shortest lock.
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
-/// Read ahead of a record if the next one is at most [`NEAR_OFFSETS`] away.
+/// How many bytes of later batches a read also caches, if the next locked record is at most
+/// [`NEAR_OFFSETS`] offsets away.
 const AHEAD_BYTES: usize = 128 << 10;
 const NEAR_OFFSETS: u64 = 16;
-/// The pause of records that cannot be read, or whose caller has left.
+/// How long a record is deferred if it was locked but not delivered, because it could not be read
+/// or the caller has left.
 const UNDELIVERED_PAUSE_MS: u64 = 1_000;
 
 #[derive(Clone, Debug)]
@@ -37,15 +39,15 @@ pub struct ReceiveCommand {
     pub queue: QueueRef,
     pub partition: PartitionIndex,
     pub records_max: u32,
-    /// 0 means the limit.
+    /// Maximum total size of the records. 0 selects [`QUEUE_RECEIVE_BYTES_MAX`].
     pub bytes_max: u32,
-    /// Descriptions show it as the holder.
+    /// The receiver's name. Descriptions of the queue show it as the holder of the locks.
     pub receiver: String,
 }
 
 #[derive(Debug)]
 pub struct Received {
-    /// In offset order.
+    /// The locked records, in offset order.
     pub records: Vec<(Delivery, Record)>,
     pub settings: QueueSettings,
     /// More records are ready, or are being admitted.
@@ -65,7 +67,8 @@ struct Locks {
 }
 
 impl Locks {
-    /// Does not wait for the outcome: if the command fails, the locks expire.
+    /// Proposes a verdict for locked records, without waiting for the outcome. If the command
+    /// fails, the locks expire.
     fn settle<'a>(
         &self,
         records: impl IntoIterator<Item = &'a Delivery>,
@@ -150,7 +153,8 @@ impl Queues {
         self.reader.clear();
     }
 
-    /// A task awaits the outcome, so that the records are deferred if the caller has left by then.
+    /// Proposes the command that locks ready records. A separate task awaits its outcome, so that
+    /// the records are deferred even if the caller has left by then.
     fn lock(
         &self,
         led: &Arc<LedPartition>,

@@ -49,7 +49,8 @@ impl Queues {
         offset: Offset,
         deadline: Deadline,
     ) -> Result<(), QueueError> {
-        // A queue that this node does not know yet would deliver the record.
+        // The record must be withdrawn from every queue, so confirm the metadata. A stale image
+        // could lack a new queue, which would then deliver the record.
         let route =
             self.confirmed_metadata(deadline).await?.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;

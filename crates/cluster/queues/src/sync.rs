@@ -30,14 +30,16 @@ pub(crate) async fn run(led: &LedPartition) {
         tokio::select! {
             biased;
             Ok(()) = topic.changed() => {}
-            // A command whose outcome was unknown may still be applied.
+            // Also compare again when the partition's queues change, because an earlier command
+            // whose outcome was unknown may still be applied.
             true = async { state.wait_for(|state| state.counter() != counter).await.is_ok() } => {}
             else => return,
         }
     }
 }
 
-/// The queues in the image with their start offsets, if the partition has other queues.
+/// The queues that the partition should have according to the image, with their start offsets.
+/// Returns `None` if it already has exactly those, or if the image lacks the topic.
 fn queues_to_sync(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
     let image = led.node.image();
     let partition = led.handle.id();

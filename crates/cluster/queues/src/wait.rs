@@ -18,7 +18,8 @@ use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
 use crate::queues::{Activity, CATCH_UP_POLL, CATCH_UP_WAIT, QueueRef, Queues};
 
-/// A receiver that was woken may never receive, so after this time all others are woken too.
+/// How long records may stay ready before all waiting receivers are woken. At first only one
+/// receiver per record is woken, and that receiver may never request the record.
 const WAKE_ALL_AFTER: Duration = Duration::from_millis(100);
 /// The longest sleep until a record is due, because the cluster's time can jump.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -118,8 +119,8 @@ impl Queues {
         (ready, led_count)
     }
 
-    /// Returns whether this node still admits records below `ends`. It adds the current end of each
-    /// partition that it checks for the first time.
+    /// Returns whether this node still admits records below `ends`. When a partition is first
+    /// checked, its current end is added to `ends`, so that later records do not extend the wait.
     fn poll_catching_up(
         &self,
         topics: &BTreeMap<QueueId, TopicId>,
@@ -204,7 +205,8 @@ struct QueueWaker {
 }
 
 impl QueueWaker {
-    /// Returns the time after which it must be called again even if the queue does not change.
+    /// Wakes one waiting receiver for each ready record. Returns the time after which this function
+    /// must be called again, even if the queue does not change.
     fn wake(&mut self, queue: &Queue, now: TimestampMs, clock: &Clock) -> Option<Duration> {
         let ready_count = queue.ready(now, self.activity.waiters.load(Ordering::SeqCst));
         for _ in 0..ready_count {

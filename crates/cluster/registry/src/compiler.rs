@@ -24,7 +24,8 @@ const WEIGHT_MIN: usize = 64 << 10;
 /// producers need too.
 const WAITING_MAX: usize = 32;
 
-/// A failure is cached too, so that it is not repeated for each record.
+/// The cached result of a compilation. A failure is cached too, so that the compilation is not
+/// repeated for each record.
 type Compiled = Result<Arc<Schema>, InvalidSchema>;
 
 /// What a job is for. Each purpose has one thread, so requests to the registry never delay a
@@ -155,7 +156,7 @@ fn compile_into_cache(
 struct Cache {
     entries: BTreeMap<SchemaGuid, Entry>,
     weight: usize,
-    /// The clock of `Entry::used_at`.
+    /// Counts the uses of the cache. `Entry::used_at` is its value at the entry's last use.
     access_count: u64,
 }
 

@@ -119,7 +119,8 @@ pub struct FoundSchema {
 pub struct Schemas {
     pub(crate) node: Arc<Node>,
     pub(crate) compiler: Compiler,
-    /// Limits concurrent schema validations, which must not delay the inspections of other topics.
+    /// Limits concurrent schema validations. The broker's other checks of batches do not use these
+    /// permits, so a slow schema does not delay topics without validation.
     pub(crate) validation_permits: Arc<Semaphore>,
     /// Limits the log lines about invalid records.
     pub(crate) invalid_log: LogLimiter,
@@ -140,7 +141,8 @@ impl Schemas {
     /// The registry with every change that any node has acknowledged.
     pub async fn current_registry(&self, deadline: Deadline) -> Result<Arc<Registry>, SchemaError> {
         let image = self.node.image();
-        // A single node applies a change before it responds, and a confirmation can take 100 ms.
+        // Skip the confirmation, which can take 100 ms, in a cluster of one node. That node applies
+        // each change before it acknowledges it, so its image is always current.
         let is_alone = image.nodes.len() <= 1 && image.founders.len() <= 1;
         while !is_alone && !self.node.confirm_image(deadline).await {
             if deadline.is_past(&self.node.clock) {

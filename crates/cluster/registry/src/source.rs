@@ -84,7 +84,8 @@ impl Source {
         let texts = referenced_texts(registry, format, &references)?;
         let schema = Schema::parse(library_format(format), &self.text, &texts)?;
 
-        // This form is stored, so that a read needs no compilation.
+        // Store the portable text, if there is one, so that a read need not compile the schema to
+        // produce it.
         let text = schema.portable_text().unwrap_or(&self.text).to_owned();
         let record = SchemaRecord {
             guid: guid(registry, format, schema.canonical(), &references),
@@ -128,7 +129,7 @@ fn resolve_version(
         number => registry.version(subject, VersionAt::Number(number), SoftDeleted::Included),
     };
     let Ok(existing) = lookup else {
-        // A subject without a latest version lacks its first one.
+        // The error needs a version number. If there is no latest version, name version 1.
         let version = if *version == LATEST_VERSION { 1 } else { *version };
         return Err(SchemaRefusal::UnknownReference { subject: subject.clone(), version });
     };

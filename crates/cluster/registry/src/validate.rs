@@ -26,7 +26,8 @@ use crate::schemas::Schemas;
 pub use error::{InvalidRecord, ValidationError};
 use rules::{NamedSchema, Problem, Rules};
 
-/// How long a request keeps a thread before it waits for its next turn.
+/// The length of a time slice: how long the validation of one request may occupy a thread before
+/// other requests get their turn.
 const SLICE: Duration = Duration::from_millis(100);
 /// The number of invalid records after which a request reports only the first one of each batch. It
 /// bounds the response, which can be far larger than the records that it is about.
@@ -57,7 +58,7 @@ struct Validator {
     /// The schema that was used last. It is usually needed next, and the cache may evict it at any
     /// time.
     last_schema: Option<LoadedSchema>,
-    /// Each with its position in the request.
+    /// The error of each rejected batch, with the batch's position in the request.
     rejected_batches: Vec<(usize, ValidationError)>,
 }
 
@@ -69,9 +70,9 @@ struct LoadedSchema {
 
 /// Why a slice ended before the last record.
 enum Pause {
-    /// Its time is over.
+    /// The time slice is used up.
     Yield,
-    /// A record is invalid, unless this node's metadata is out of date.
+    /// A record is invalid according to an image that may be stale, so the image must be confirmed.
     Confirm,
     /// A schema is not in the cache.
     Compile(SchemaId, SchemaGuid),
@@ -292,7 +293,8 @@ fn decode_records(batch: &ValidatedBatch) -> Result<RecordsIter, ValidationError
     let section =
         quipu_compression::decompress(batch.codec(), &batch.section(), BATCH_PLAIN_BYTES_MAX)
             .map_err(ValidationError::Decompress)?;
-    // With this timestamp type the iterator accepts any timestamp. Inspection has checked them.
+    // The broker has already checked the timestamps. Decode with `LogAppend`, for which the
+    // iterator does not check them again.
     let attributes = BatchHeader::attributes(batch.codec(), TimestampType::LogAppend);
     let header = BatchHeader { attributes, ..*batch.header() };
     Ok(RecordsIter::new(header, section))

@@ -32,7 +32,7 @@ const CHECKS_MAX: usize = 128;
 #[derive(Clone, Debug)]
 pub struct RestoreTopic {
     pub record: Bytes,
-    /// Empty for the name in the record.
+    /// The name of the restored topic. If it is empty, the topic keeps its name from the backup.
     pub name: String,
     pub is_whole_cluster: bool,
     /// Settings that replace the settings in the record.
@@ -60,10 +60,12 @@ pub struct RestorePartition {
     pub log_start: Offset,
     /// Whole stored batches.
     pub batches: Bytes,
-    /// Completes the partition. Empty for a partition without any state.
+    /// The partition's encoded `PartitionCheckpoint`. Only the last piece has it, and so completes
+    /// the partition. The bytes are empty for a partition without any state.
     pub checkpoint: Option<Bytes>,
     pub leader_epoch: LeaderEpoch,
-    /// How many offsets after the checkpoint stay unused.
+    /// The number of offsets to skip between the checkpoint's high watermark and the first new
+    /// record.
     pub offset_gap: u32,
 }
 
@@ -178,13 +180,15 @@ impl Target {
         }
 
         let mut state = PartitionCheckpoint::decode(saved).map_err(|error| self.invalid(error))?;
-        // The coordinators of transactions are not restored, so nothing would end an open one.
+        // Reject open transactions. The state of their coordinators is not restored, so they would
+        // never end.
         if !state.open_transactions().is_empty() {
             return Err(self.invalid("its checkpoint has open transactions"));
         }
 
         state.rename_queues(|old| restore::queue_id(old, self.route.partition.topic));
-        // Running producers begin a new topic at sequence 0, which would look like a retry.
+        // A single topic is restored into a cluster whose producers keep running. They start the
+        // new topic at sequence 0, which the saved sequences would make look like a retry.
         if !self.is_whole_cluster {
             state.forget_producers();
         }
@@ -315,7 +319,9 @@ impl Restorer {
         Ok(RestoringTopic::of(&image, &TopicRecord::try_from(outcome)?))
     }
 
-    /// Adds a part of the settings. Returns the entries that the cluster keeps in another form.
+    /// Restores one part of the backup's settings, without the tokens that `valid_tokens` lacks.
+    /// Returns descriptions of the entries that were skipped because the cluster has a different
+    /// entry with the same name.
     pub async fn restore_settings(
         &self,
         backup: &str,

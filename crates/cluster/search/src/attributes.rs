@@ -14,7 +14,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 pub const ID_BYTES_MAX: usize = quipu_types::limits::EVENT_ID_BYTES_MAX;
 /// Maximum number of `quipu-` headers that are returned for an event. A dead letter has up to 15.
 const HEADERS_MAX: usize = 24;
-/// Maximum length of the name and of the value of such a header. Any topic or group name fits.
+/// Maximum length of the name and of the value of a returned `quipu-` header. Any topic or group
+/// name fits.
 const HEADER_BYTES_MAX: usize = 256;
 /// The start of the content type of a structured event.
 const STRUCTURED_CONTENT_TYPE: &str = "application/cloudevents";

@@ -12,8 +12,8 @@ use quipu_types::limits::BATCH_RECORDS_MAX;
 
 /// The number of offsets per filter. A search reads this many records for each range with a match.
 pub(crate) const RANGE_OFFSETS: u64 = 1_024;
-/// Three bytes per record. With two ids per record and eight probes, the expected share of false
-/// positives is 0.3 %.
+/// The size of one filter: three bytes for each of its [`RANGE_OFFSETS`] records. With two ids per
+/// record and eight probes, the expected share of false positives is 0.3 %.
 const FILTER_BYTES: usize = 3 << 10;
 const PROBES: u64 = 8;
 /// The estimated memory of a filter without its bits.
@@ -123,8 +123,8 @@ impl Index {
         offsets: Range<u64>,
         mut ids: &[(u64, IdHash)],
     ) {
-        // Only an empty batch, which compaction leaves, is this long. Reading it again is cheaper
-        // than creating filters for it.
+        // Only an empty batch, which compaction leaves, covers more than `BATCH_RECORDS_MAX`
+        // offsets. Reading it again is cheaper than creating filters for all its ranges.
         if offsets.end - offsets.start > u64::from(BATCH_RECORDS_MAX) {
             return;
         }

@@ -26,7 +26,8 @@ const READ_BYTES: usize = 256 << 10;
 /// A page in progress.
 pub(crate) struct Scan<'a> {
     partition: PartitionId,
-    /// `topic/partition@`, the start of the id of a record that states none.
+    /// The text `topic/partition@`. A record without an id of its own has this text and its offset
+    /// as its id.
     position_prefix: String,
     key: &'a SearchKey,
     hash: IdHash,

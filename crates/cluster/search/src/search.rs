@@ -111,7 +111,8 @@ pub struct Search {
     node: Arc<Node>,
     /// Repairs the damage that a search finds.
     hosting: Arc<Hosting>,
-    /// Its lock is also the queue of searches, which are served in order of arrival.
+    /// The node's Bloom filters. A search holds the lock for a whole page, so searches run one at a
+    /// time, in order of arrival.
     index: Arc<Mutex<Index>>,
 }
 
@@ -132,7 +133,8 @@ impl Search {
         deadline: Deadline,
     ) -> Result<SearchPage, SearchError> {
         let partition = command.partition;
-        // A former leader could otherwise report a complete search that lacks the newest events.
+        // Confirm the end with a quorum. A deposed leader could otherwise report a complete search
+        // that lacks the newest events.
         let confirmed_end = self.node.own_bounds(partition, deadline).await?.high_watermark();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;

@@ -18,7 +18,7 @@ pub(crate) const CRC_BYTES: usize = 4;
 const PARTITION_FIELDS_BYTES: usize = 32;
 /// Bytes of a shard's row between its header and its list of garbage.
 const SHARD_FIELDS_BYTES: usize = 20;
-/// Bytes of one entry in that list: a partition and a generation.
+/// Bytes of one entry of [`ShardRow::garbage`]: a partition and a generation.
 const GARBAGE_ENTRY_BYTES: usize = PARTITION_ID_BYTES + 4;
 
 /// A row is damaged, or written by a newer release.

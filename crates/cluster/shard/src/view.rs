@@ -74,8 +74,8 @@ impl Shard {
 }
 
 impl WriteHold {
-    /// Ends the pause. Returns whether nothing was applied during it: commands that other nodes
-    /// forward do not pass the queue.
+    /// Ends the pause. Returns whether nothing was applied during it. The pause stops only the
+    /// shard's queue, and commands that other nodes forward bypass that queue.
     pub async fn release(&mut self) -> bool {
         let Some(_paused) = self.paused.take() else { return true };
         self.shard.group().last_applied().await == self.applied

@@ -11,7 +11,8 @@ use crate::error::StreamsError;
 use crate::index::Index;
 use crate::row::{COVERAGE, covered_partition};
 
-/// It is opened at its first use. After a failure, every use fails until [`Self::restore`].
+/// The node's index database, which is opened at its first use. After a failure, every use fails
+/// until [`Self::restore`] is called.
 pub(crate) struct Database {
     location: IndexLocation,
     state: RwLock<State>,

@@ -23,7 +23,8 @@ pub enum Decision {
     Propose {
         head: u64,
         check: SlotCheck,
-        /// Hold it until the append completes. It only spares others a check that would fail.
+        /// The lock of the stream's slot. Hold it until the append completes. Correctness rests on
+        /// `check`: the lock only keeps other writers from proposing appends that would be refused.
         lock: OwnedMutexGuard<()>,
     },
 }

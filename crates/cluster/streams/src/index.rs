@@ -16,8 +16,8 @@ use crate::row::{self, Coverage, EventRow, Row};
 #[cfg(test)]
 mod tests;
 
-/// How much of the log one step indexes, and how many rows it checks for deletion. The calls for
-/// the partition wait meanwhile.
+/// How many bytes of the log one step indexes. [`STEP_ROWS`] is the number of rows that one step
+/// checks for deletion. Both are small, because calls for the partition wait during a step.
 const STEP_BYTES: usize = 256 << 10;
 const STEP_ROWS: usize = 2_000;
 
@@ -33,13 +33,14 @@ pub(crate) enum Role {
 pub(crate) struct Index {
     table: Arc<IndexTable>,
     id: PartitionId,
-    /// `None` if there are no rows.
+    /// The range of the log that is indexed. `None` if the partition has no rows.
     coverage: Option<Coverage>,
-    /// The copy of the partition with which `coverage` was compared.
+    /// Identifies, by its progress channel, the local copy of the partition against which
+    /// `coverage` was verified. `None` if it is not verified.
     verified: Option<watch::Receiver<Progress>>,
-    /// The log at the last step. Rows below its start do not count.
+    /// The log start and the high watermark at the last step. Lookups ignore rows below that start.
     log: Progress,
-    /// The key at which the deletion of such rows continues.
+    /// The key at which the deletion of rows below the log start continues, if one is in progress.
     next_prune_key: Option<Vec<u8>>,
 }
 
@@ -55,8 +56,9 @@ impl Index {
         }
     }
 
-    /// Indexes some records, and returns how many remain. A follower whose log is behind the index
-    /// waits for its log. If a leader gets 0, lookups see the log as it was at the call.
+    /// Indexes the next records, and returns how many remain. On a leader, 0 means that lookups see
+    /// the whole log as it was at the call. A follower also gets 0 if its log is behind the index,
+    /// and indexes nothing until the log has caught up.
     pub(crate) fn step(&mut self, handle: &PartitionHandle, role: Role) -> Result<u64> {
         self.log = handle.progress();
         self.verify(handle, role)?;
@@ -121,7 +123,8 @@ impl Index {
 
             coverage.end = header.end_offset();
             coverage.checksum = header.crc;
-            // A store's leader compresses nothing, so such a batch has only redriven copies.
+            // Skip compressed batches. The leader never compresses the events of a stream, so a
+            // compressed batch has only redriven copies.
             if header.codec() != Some(Codec::None) {
                 continue;
             }

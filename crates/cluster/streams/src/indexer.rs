@@ -22,11 +22,13 @@ use crate::streams::Streams;
 
 /// The pause after a pass that left nothing to do. It lets a follower index many appends at once.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A restart indexes the records of this long again.
+/// Interval between flushes of the index. After a crash, the records since the last flush are
+/// indexed again.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the rows of partitions that left the node are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// The largest lag that does not count as indexing. A call catches up in a fraction of a second.
+/// Maximum number of unindexed records with which a partition counts as healthy. A call indexes
+/// this many itself in a fraction of a second.
 const LAG_MAX: u64 = 20_000;
 
 impl Streams {

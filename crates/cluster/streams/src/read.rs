@@ -86,7 +86,8 @@ impl Streams {
                 let stored = read_batches(&located.handle, offset, ONE_BATCH)?.next();
                 batch = stored.map(|(header, section)| IndexedRecords::new(header, section));
             }
-            // An erasure changes the log before the index.
+            // The event was erased. Its row still exists, because an erasure changes the log before
+            // the index.
             if batch.as_ref().is_some_and(|records| records.is_gap(offset)) {
                 return Err(StreamError::Deleted { stream: located.stream.clone() }.into());
             }

@@ -27,7 +27,7 @@ pub trait Row: Sized {
     fn decode(bytes: &[u8]) -> Option<Self>;
 }
 
-/// The records of a partition that have rows.
+/// The range of a partition's offsets that is indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coverage {
     pub(crate) start: Offset,
@@ -120,7 +120,8 @@ pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8
     key(EVENT, partition, &[&[ID], &hash(stream, id)])
 }
 
-/// Keys have no names, because RocksDB keeps deleted keys in its files, also those of erased streams.
+/// The hash that stands for a stream's name and an event's id in a key. Keys must not contain the
+/// names, because RocksDB keeps deleted keys in its files, including those of erased streams.
 fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
     let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes())
         .chain_update(stream)

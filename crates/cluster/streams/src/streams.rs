@@ -20,8 +20,9 @@ use crate::database::Database;
 use crate::error::StreamsError;
 use crate::index::{Index, Role};
 
-/// The blocking threads that calls use, in total and for one partition. A slow partition therefore
-/// delays neither other partitions nor fetches.
+/// Maximum number of blocking threads that calls for streams use, so that they do not delay
+/// fetches. One partition gets at most [`PARTITION_THREADS_MAX`], so that a slow partition does not
+/// delay the others.
 const THREADS_MAX: usize = 32;
 const PARTITION_THREADS_MAX: usize = 4;
 /// How long a call waits for an index that is behind.
@@ -34,20 +35,24 @@ pub struct Streams {
     pub(crate) node: Arc<Node>,
     pub(crate) database: Database,
     pub(crate) callers: Mutex<BTreeMap<PartitionId, Arc<Callers>>>,
-    /// What the task last found for each local partition: whether calls could be served promptly.
+    /// The result of the indexer's last step in each local partition. An error means that the index
+    /// has failed, or is too far behind to serve calls promptly.
     pub(crate) health: Mutex<BTreeMap<PartitionId, Result<(), StreamsError>>>,
     confirmations: Mutex<BTreeMap<ShardId, Arc<Confirmations>>>,
     threads: Arc<Semaphore>,
     repair: OnceLock<Repair>,
 }
 
-/// What the calls for one partition wait for.
+/// What the calls for one partition share: a write lock for each slot, and the permits for blocking
+/// threads.
 pub(crate) struct Callers {
     pub(crate) slots: Mutex<BTreeMap<Slot, Arc<AsyncMutex<()>>>>,
     threads: Arc<Semaphore>,
 }
 
-/// Numbers the requests to confirm a leader, so that one round serves all that preceded it.
+/// Lets concurrent calls share one confirmation of a shard's leadership. Each call takes a number
+/// from `requested`. `served` is the highest number that was taken before a successful confirmation
+/// started.
 #[derive(Default)]
 struct Confirmations {
     requested: AtomicU64,
@@ -67,7 +72,8 @@ impl Streams {
         }
     }
 
-    /// Sets the function that has damaged records repaired. Only the first call has an effect.
+    /// Sets the callback that requests the repair of a corrupt offset. Only the first call has an
+    /// effect.
     pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
         let _ = self.repair.set(Box::new(repair));
     }
@@ -84,7 +90,7 @@ impl Streams {
         if !route.topic.config.is_store {
             return Err(StreamError::NotAStore { topic: route.topic.name.to_string() }.into());
         }
-        // A store never gains partitions.
+        // A store never gains partitions, so `partitions_first` is its current partition count.
         stream::check_place(name, partition.index.get(), route.topic.partitions_first)?;
         Ok(route)
     }

@@ -17,8 +17,9 @@ use crate::group::COMMAND_BYTES_MAX;
 use crate::state_machine::Reply;
 use crate::{transport, wire};
 
-/// How often a command is sent with the fence that the leader has asked for. The second attempt
-/// fails only if the term or this node's epoch has changed again.
+/// Maximum number of times that one command is forwarded. The leader rejects a stale fence (see
+/// `fence.rs`) and returns the current one, so the second attempt is rejected only if the term or
+/// this node's epoch has changed again.
 const FENCE_ATTEMPTS: usize = 3;
 
 impl Consensus {

@@ -28,7 +28,8 @@ const HEADER_BYTES: usize = 16;
 const CRC_AT: usize = 12;
 /// Size of each length field.
 const LENGTH_BYTES: usize = 4;
-/// Smaller payloads stay in the message, because a separate buffer costs more than copying them.
+/// Minimum size of an entry payload that is sent after the message, in its own buffer. Smaller
+/// payloads stay in the message, because a separate buffer costs more than copying them.
 const PAYLOAD_BYTES_MIN: usize = 4 << 10;
 /// Size limit of the first frame, which bounds the memory that an unidentified peer can occupy.
 const FIRST_FRAME_BYTES_MAX: usize = 256 << 10;

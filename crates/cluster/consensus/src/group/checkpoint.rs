@@ -100,7 +100,8 @@ impl RaftGroup {
         self.inner.journal.expire_files();
     }
 
-    /// Whether the files of [`Self::expire_journal`] are removed or overwritten. Call it repeatedly.
+    /// Whether all journal files that [`Self::expire_journal`] marked as old have been removed or
+    /// overwritten. Call it repeatedly until it returns true.
     #[must_use]
     pub fn poll_journal_expired(&self) -> bool {
         self.inner.journal.poll_expired()

@@ -25,13 +25,14 @@ use crate::state_machine::SnapshotReceiver;
 use crate::type_config::{LogId, RaftVote, TypeConfig};
 use crate::{membership, metrics, wire};
 
-/// Larger manifests are rejected, because a manifest is kept in memory until the snapshot is
-/// installed.
+/// Maximum size of a snapshot's manifest. It is limited because the manifest is kept in memory
+/// until the snapshot is installed.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of shard snapshots received concurrently. Their staged data needs disk space in
 /// addition to the stored data.
 pub(super) const CONCURRENT_MAX: usize = 2;
-/// A sender that is silent for this long loses its slot to other transfers.
+/// Timeout for the next part of a snapshot. A sender that is silent for this long loses its slot to
+/// other transfers.
 const PART_WAIT: Duration = Duration::from_secs(30);
 /// Delay before reporting a full disk to the sender, so that it does not resend the snapshot
 /// immediately.

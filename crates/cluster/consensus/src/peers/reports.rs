@@ -80,8 +80,11 @@ impl Peers {
             .collect()
     }
 
-    /// Whether `node` sends messages to this node or to one of its peers. Reports count only after
-    /// the peers have had time to notice a death, so that they never delay a failover.
+    /// Whether `node` sends messages to this node or to one of its peers.
+    ///
+    /// Peers keep reporting a dead node until their own timeout, which would delay a failover.
+    /// Their reports are therefore ignored until this node has received nothing from `node` for
+    /// twice `silence_max`.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         if self.is_heard(node) {
             return true;

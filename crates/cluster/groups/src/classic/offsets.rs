@@ -112,7 +112,8 @@ impl Coordinator {
         let now = self.node.clock.monotonic();
         let proposal = self.classic.update((leadership, &name), |group| {
             match &member {
-                // A former member of a group that is empty now.
+                // The client was a member, and commits with generation −1. That is allowed while
+                // the group is empty.
                 Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
                 Some((member, instance, generation)) => {
                     match group.check_commit(now, (member, *instance), *generation) {

@@ -24,7 +24,8 @@ use super::storage::{Saving, Storage};
 use crate::GroupError;
 use crate::session::{Overdue, Timers};
 
-/// The error after this node has dropped a shard's groups.
+/// The error for a shard whose groups this node does not serve, because the shard is closed or the
+/// leadership has ended.
 const NOT_COORDINATOR: GroupError = GroupError::NotCoordinator { leader: None };
 
 /// The groups that one host created may use this fraction of the node's memory for classic groups,
@@ -74,7 +75,7 @@ struct ShardGroups {
     groups: BTreeMap<GroupName, Entry>,
     /// The sum of [`Group::bytes`].
     bytes: usize,
-    /// The same sum for each [`Entry::host`].
+    /// The sum of [`Group::bytes`] by the host that created the groups ([`Entry::host`]).
     host_bytes: BTreeMap<String, usize>,
 }
 
@@ -138,8 +139,9 @@ impl Table {
         }
     }
 
-    /// Deletes the saved groups that have no members here. Their deletion has failed, or they were
-    /// saved without members and none has returned.
+    /// Deletes the groups that are in the replicated state, but not in this table. A group is left
+    /// over if an earlier deletion failed, or if it was saved without members and no member has
+    /// rejoined.
     pub(crate) fn delete_unused(&self, leadership: Leadership) {
         let mut state = self.lock();
         let Ok(shard) = state.shard(leadership) else { return };
@@ -352,8 +354,8 @@ impl ShardGroups {
         self.bytes = 0;
     }
 
-    /// Replaces the groups with the saved ones. They may exceed the node's memory for groups, which
-    /// then only keeps groups from growing.
+    /// Replaces the groups in memory with those in the replicated state. They are loaded even if
+    /// they exceed the node's memory limit for groups. No group can grow while it is exceeded.
     fn load(&mut self, term: Term) {
         self.clear();
         self.term = Some(term);

@@ -74,7 +74,8 @@ impl Coordinator {
         let Some(leadership) = shard.group().leadership() else { return };
         self.takeovers.record(shard.id(), leadership.term(), self.node.clock.monotonic(), || {
             shard.groups().read(|groups| {
-                // A group that was too large is saved without members, and so without a host.
+                // A group that was too large is saved without its members, who may therefore still
+                // rejoin. It is recognized by having no host, which comes from the members.
                 let too_large = groups.classic().iter().filter(|(_, saved)| saved.host().is_none());
                 too_large.map(|(name, _)| name.clone()).collect()
             })

@@ -45,8 +45,9 @@ struct LastConnection {
     connection: ConnectionId,
     /// The connection counts only in the term in which it was recorded.
     term: Term,
-    /// The hashes of the commands that were rejected on it, or none if it is accepted. The Java client
-    /// repeats several requests in turns.
+    /// The hashes of the commands that were rejected on this connection. Empty once the connection
+    /// is accepted. One hash is not enough, because the Java client retries several requests in
+    /// turn.
     rejected: Vec<u64>,
     used_at: Duration,
 }
@@ -61,8 +62,9 @@ impl ConnectionId {
 }
 
 impl Connections {
-    /// Queues a command, unless its request has not passed the rule. The check
-    /// and `queue` are one step, so that an accepted request precedes all that are accepted later.
+    /// Calls `queue` with the command if `request` passes the connection rule of this module. If
+    /// `request` is `None`, the rule does not apply. The check and `queue` run under one lock, so
+    /// that commands are queued in the order in which they were accepted.
     pub(crate) fn queue_if_accepted<T>(
         &self,
         request: Option<(Key, ConnectionId)>,
@@ -86,7 +88,8 @@ impl Connections {
         let mut rejected = Vec::new();
         if !is_accepted {
             rejected = last.map(|it| it.rejected).unwrap_or_default();
-            // Java repeats its oldest request, and librdkafka its newest.
+            // The Java client retries its oldest request, and librdkafka its newest. A full list
+            // therefore keeps its oldest hashes, and replaces only the last.
             rejected.truncate(REJECTED_MAX - 1);
             rejected.push(hash);
         }

@@ -128,7 +128,8 @@ fn ending<'a>(groups: &'a Groups, id: &GroupName) -> Option<(&'a Transaction, Tr
 #[derive(PartialEq, Eq)]
 enum Delivery {
     Complete,
-    /// The next leader, or the next tick of this one, begins again.
+    /// The transaction has not ended. The next leader, or the next tick of this leader, sends the
+    /// result again.
     Interrupted,
 }
 

@@ -7,7 +7,7 @@ use quipu_types::transaction::TransactionResult;
 const ENDED: &str = "quipu_transactions_total";
 const OLDEST: &str = "quipu_transaction_oldest_seconds";
 
-/// The result of a transaction that its coordinator has aborted.
+/// The value of the label `result` for a transaction that its coordinator has aborted.
 pub(super) const TIMEOUT: &str = "timeout";
 
 pub(crate) fn describe() {

@@ -17,7 +17,8 @@ use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, T
 
 use super::participants::{self, Participant};
 
-/// Interval between checks. Only a transaction that is open at two of them is looked up.
+/// Interval between checks for orphans, and the timeout of a check's calls. The coordinator is
+/// queried only about transactions that are open at two consecutive checks.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The participants of a shard, by coordinator and transaction.

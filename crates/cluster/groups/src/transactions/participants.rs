@@ -161,7 +161,8 @@ async fn serve(
             shard.submit(Command::Transaction { partition, command }, deadline)
         }
         Participant::Group(group) => {
-            // A client that aborts may not have repeated a request that is still in flight.
+            // A client may abort while a request to stage positions is still in flight. Forget its
+            // connection, so that the late request cannot enter its next transaction.
             if let ParticipantCommand::End(key, TransactionResult::Abort) = command {
                 connections.forget(&Key::Staging { group: group.clone(), producer: key.producer });
             }

@@ -29,8 +29,8 @@ pub enum Item {
     Token(String),
     /// An erasure, as JSON.
     Erasure(String),
-    /// A topic, its effective settings, and what a restore needs of it. That is empty for a topic
-    /// that is being restored, which a backup must omit.
+    /// A topic, its effective settings, and the encoded record from which a restore creates it. The
+    /// encoded record is empty for a topic that is being restored, which a backup must omit.
     Topic(Arc<TopicRecord>, Box<TopicConfig>, String),
     Schema(SchemaId, Arc<SchemaRecord>),
     Partition(ShardId, ViewedPartition),

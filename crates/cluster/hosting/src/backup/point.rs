@@ -26,7 +26,7 @@ use crate::damage::Damages;
 pub const HOLD_MAX: Duration = Duration::from_secs(2);
 /// How long a leader waits for the confirmation of a quorum.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
-/// A node that does not drop its view in this time drops it when it expires.
+/// Timeout of the request to drop a view. A failure is harmless, because an unused view expires.
 const DROP_WAIT: Duration = Duration::from_millis(500);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ pub struct Point {
 #[derive(Serialize, Deserialize)]
 struct HoldRequest {
     point: u64,
-    /// The longest pause of writes.
+    /// How long the leader may pause writes at most, in microseconds.
     hold_us: u64,
     shards: Vec<ShardId>,
 }
@@ -110,7 +110,8 @@ impl Hosting {
             shards_by_leader.entry(leader).or_default().push(shard);
         }
 
-        // The margin lets a leader report which shard is late.
+        // Wait somewhat longer than the leaders do. The error of a leader, which names the shard
+        // that is late, then arrives before this deadline.
         let hold_deadline = deadline.earlier(Deadline::after(&local.clock, hold + DROP_WAIT));
         let holds = shards_by_leader.iter().map(|(node, shards)| {
             let payload =
@@ -174,7 +175,7 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A leader's side of the attempts.
+/// Serves the requests to pause and resume the shards that this node leads, for a backup point.
 struct Leader {
     damages: Arc<Damages>,
     /// The pauses in progress, by backup point.
@@ -216,7 +217,8 @@ impl Leader {
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
 
-        // Two attempts that waited for each other would both pause writes for their whole time.
+        // Reject a concurrent attempt instead of waiting for it. Two attempts could each wait for
+        // shards that the other has paused, and would block writes until they time out.
         if !self.pauses.lock().is_empty() {
             return Err("another backup is beginning".to_owned());
         }
@@ -275,7 +277,8 @@ impl Leader {
         }
     }
 
-    /// Responds with the length of the pause.
+    /// Resumes writes, and checks that no shard changed or lost its leader during the pause.
+    /// Responds with the longest pause of any shard, in microseconds.
     async fn release(self: Arc<Self>, local: Arc<Node>, payload: Bytes) -> Result<Bytes, String> {
         const LATE: &str = "the pause of writes ended before all nodes had responded";
         let point = u64::decode(payload).ok_or("the payload is not a backup point")?;

@@ -23,10 +23,11 @@ const VIEWS_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct View {
     pub(super) shards: BTreeMap<ShardId, ShardView>,
-    /// Set on the node that took the point.
+    /// The metadata at the backup point. It is set only on the node that took the point.
     pub(super) image: OnceLock<Arc<Image>>,
     pub(super) items: OnceLock<Vec<Item>>,
-    /// Partitions that may now have the log of a replica that compacted beyond the view.
+    /// The partitions that this view no longer serves, because a repair may have replaced their log
+    /// with another replica's. That replica may have compacted away records that the view needs.
     pub(super) replaced: Mutex<BTreeSet<PartitionId>>,
 }
 

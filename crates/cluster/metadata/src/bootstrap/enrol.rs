@@ -228,7 +228,8 @@ impl Enrolment {
         founders: Vec<Founder>,
         responses: &Responses,
     ) -> Enrolled {
-        // A position in the list is an id only for a founder, and only until the founder is replaced.
+        // The bootstrap list numbers its addresses by position. Such a number is a node id only for
+        // a founder, and only until the founder is replaced, so the list has the lowest precedence.
         let listed = self
             .settings
             .bootstrap
@@ -237,7 +238,7 @@ impl Enrolment {
         let members =
             || responses.values().flatten().filter(|member| member.cluster == Some(cluster));
         let reported = members().flat_map(|member| &member.members);
-        // A member lists itself last.
+        // A member lists itself last. That entry overrides what other members report about it.
         let responding = members().filter_map(|member| member.members.last());
         let own = (self.identity.node(), self.settings.address_peer.clone());
 
@@ -393,7 +394,8 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
     }
 }
 
-/// Whether a member has responded to this node, or has dialed it in search of its predecessor.
+/// Records evidence that a cluster exists: a member has responded to this node, or has dialed this
+/// address to reach the node that had it before.
 #[derive(Debug, Default)]
 struct Contact {
     has_seen_cluster: AtomicBool,
@@ -406,7 +408,8 @@ impl Contact {
     }
 }
 
-/// Only observes: a node without an id rejects every hello, whatever its policy.
+/// This policy only records that a member has connected. Its `Ok` admits no peer, because a node
+/// without an id rejects every hello, whatever its policy returns.
 impl HelloPolicy for Contact {
     fn is_known(&self, _: NodeId) -> bool {
         false

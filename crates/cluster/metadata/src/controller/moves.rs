@@ -98,7 +98,8 @@ async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
             return;
         };
         tracing::warn!(topic = %topic.name, %error, "cannot raise the replication");
-        // Only a refusal is specific to the topic.
+        // A refusal concerns only this topic, so the next topic is tried. Any other error would
+        // recur for all topics.
         if !matches!(error, MetadataError::Refused(_)) {
             return;
         }

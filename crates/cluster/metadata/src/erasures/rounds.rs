@@ -13,7 +13,8 @@ pub fn current(image: &Image) -> Option<Round> {
     let mut placement = 0;
     let mut add_to_checksum =
         |number: u64| placement = crc32c::crc32c_append(placement, &number.to_be_bytes());
-    // The removal of the last node that has not reported must also cause new reports.
+    // Only a report ends a round. If the last awaited node is removed, no report would follow. The
+    // checksum therefore includes the nodes, so that a removal makes the others report again.
     for node in image.nodes.keys() {
         add_to_checksum(node.get());
     }

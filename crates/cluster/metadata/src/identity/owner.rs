@@ -25,7 +25,8 @@ struct Subdirectory {
 const SUBDIRECTORIES: [Subdirectory; 3] = [
     Subdirectory { name: JOURNAL, must_be_current: true },
     Subdirectory { name: "partitions", must_be_current: true },
-    // Old tables are harmless, because startup compares them with the journal.
+    // `meta` holds the tables. An old copy of them is accepted here, because startup compares the
+    // tables with the journal.
     Subdirectory { name: "meta", must_be_current: false },
 ];
 

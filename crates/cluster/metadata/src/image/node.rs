@@ -35,7 +35,8 @@ pub struct NodeRecord {
 }
 
 impl NodeRecord {
-    /// Whether the node's current process is drained or leaving, so that no drain may count on it.
+    /// Whether the node's current process may be stopped at any time, because it is drained or
+    /// being decommissioned. The drain of another node must not rely on it for a quorum.
     #[must_use]
     pub fn may_stop(&self) -> bool {
         match self.state {

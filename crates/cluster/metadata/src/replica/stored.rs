@@ -212,7 +212,8 @@ impl RootRow {
             .ok_or_else(|| InvalidRow("membership is not hexadecimal".to_owned()))?;
         let state = self.core.with_topics(rows.iter().map(|(key, row)| {
             let topic: TopicRecord = decode(row)?;
-            // A checkpoint would never replace or delete such a row.
+            // A checkpoint finds a topic's row by the topic's id. It would never replace or delete
+            // a row that is stored under another id.
             if *key != Key::MetadataTopic(topic.id) {
                 return Err(InvalidRow(format!("topic {} is stored under another id", topic.name)));
             }

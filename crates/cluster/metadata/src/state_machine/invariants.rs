@@ -21,7 +21,8 @@ pub(super) struct Summary {
     last_schema: u32,
 }
 
-/// What readers must not miss. They get a new image only if its version differs.
+/// A summary of what readers see in the image. A command that changes it must also change the
+/// image's version, because an image is published only if its version differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Visible {
     cluster: ClusterId,
@@ -78,7 +79,8 @@ impl Summary {
             debug_assert!(new.level >= old.level, "the format level never falls");
         }
 
-        // Loading a stored state does not check all of this, so commands only have to preserve it.
+        // A stored state may have invalid shard records, because loading checks less than
+        // `is_valid_shard`. So assert only that a command keeps valid records valid.
         if self.are_shards_valid {
             debug_assert!(after.are_shards_valid, "the record of every shard stays valid");
         }
@@ -104,7 +106,8 @@ impl Summary {
     }
 }
 
-/// What starting a move, settling it and rebuilding a node all rely on in the record of a shard.
+/// Whether a shard's record is consistent. Starting a move, settling it and rebuilding a node all
+/// rely on these conditions.
 fn is_valid_shard(state: &State, record: &ShardRecord) -> bool {
     let target_nodes: BTreeSet<_> = record.replicas.iter().map(|(_, node)| node).collect();
     let all_replicas = || record.replicas.iter().chain(&record.leaving);

@@ -53,7 +53,9 @@ fn prepare_decommissioning(state: &mut State, node: NodeId) -> Result<(), Refusa
     Ok(())
 }
 
-/// Drains a node. Of two drains that count on each other's node, the second is rejected.
+/// Drains a node, if the processes in `counted`, on which the proposer relied for quorums, are
+/// still expected to run. If two concurrent drains each rely on the other's node, the second is
+/// therefore rejected.
 pub(super) fn drain(
     state: &mut State,
     node: NodeId,

@@ -78,7 +78,8 @@ pub(super) fn set_replication(
     topic.replication = replication;
     topic.config = old_topic.config.with_replication(replication, &old_topic.own);
     if old_topic.lacks_nodes && replication > old_topic.replication {
-        // A `min-insync` that suited the small cluster must not keep the topic unreplicated.
+        // The topic's `min-insync` was chosen for a smaller cluster, and may be invalid for the new
+        // factor. Reset it in that case, or the check below would keep the topic unreplicated.
         topic = old_topic.with_replication(replication);
     }
     topic.lacks_nodes = false;

@@ -22,7 +22,8 @@ pub(super) fn change(
     let facts = QueueTopic {
         name: old.name.as_str(),
         partitions: old.partitions.len().try_into().unwrap_or(u32::MAX),
-        // The replicas still differ after compaction is turned off.
+        // Replicas compact independently, and still differ after compaction is turned off. So a
+        // topic counts as compacted if it ever was.
         is_compacted: old.was_compacted,
     };
 

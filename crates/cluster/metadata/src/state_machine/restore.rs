@@ -128,7 +128,8 @@ fn place_topic(
         return Err(Refusal::TopicExists { name: topic.name });
     }
 
-    // The topic may be older than the naming rule. The proposer checks a new name.
+    // Pass the current naming rule as the checked one, so that the rule rejects nothing here: a
+    // restored topic may be older than the rule. If the topic is renamed, the proposer checks it.
     names::check_new(&image.names, &topic.name, image.names.rule.as_deref())?;
     if image.topic_by_id(&topic.id).is_some() {
         return Err(Refusal::TopicIdTaken { id: topic.id });
@@ -154,7 +155,8 @@ fn place_topic(
 
     // All checks have passed, so the state may be modified from here on.
     topic.partitions = place_partitions(state, replication, partition_count, Rule::LeastLoaded);
-    // For its shard, a partition arrives by a move.
+    // A shard receives a restored partition with the commands of a partition move, so each
+    // partition needs a move id.
     topic.arrived = topic
         .placed()
         .map(|(partition, _)| (partition.index, MoveId::new(version.get())))
@@ -166,8 +168,9 @@ fn place_topic(
     Ok(topic)
 }
 
-/// The entries that the cluster has in another form. They stay, so that the operator is not locked
-/// out, and a repeated step undoes no later change.
+/// The entries of a backup for which the cluster has a different entry with the same name. The
+/// cluster's entry is kept, so that the operator is not locked out, and so that a repeated step
+/// undoes no later change.
 #[derive(Default)]
 struct Conflicts {
     descriptions: Vec<String>,
@@ -247,7 +250,7 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
             }
             Entry::Issuer(name, mut issuer) => {
                 let existing = access.issuers.get(&name);
-                // Another revision alone is no conflict.
+                // Copy the revision, so that issuers that differ only in it compare as equal.
                 Arc::make_mut(&mut issuer).revision = existing.and_then(|known| known.revision);
                 if let Some(existing) = existing {
                     conflicts.record("issuer", &name, existing, &issuer);

@@ -411,7 +411,8 @@ impl TryFrom<Written> for Setting {
     fn try_from(written: Written) -> Result<Self, Self::Error> {
         let setting = Self::parse(&written.key, &written.value)?;
 
-        // Releases may accept more spellings from users, but must agree on which commands decode.
+        // Every release must decode the same commands, or replicas would diverge. `parse` may
+        // accept more spellings of a duration in a later release, so they are restricted here.
         let is_duration = matches!(
             setting,
             Self::RetentionTime(_)

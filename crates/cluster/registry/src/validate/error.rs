@@ -38,7 +38,8 @@ pub struct InvalidRecord {
 }
 
 impl InvalidRecord {
-    /// The values in the message that are known, by name.
+    /// The event type, schema id and path as (name, value) pairs, so that a client need not parse
+    /// `message`. A value that is unknown is omitted.
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let fields = [

@@ -14,7 +14,8 @@ use super::error::InvalidRecord;
 
 /// The message indexes that select the first message of a Protobuf schema.
 const FIRST_MESSAGE: &[u8] = &[0];
-/// With these two limits, the response to a request with the most batches fits into one message.
+/// Maximum length of the message about one invalid record. With this limit and [`FIELD_BYTES_MAX`],
+/// the response fits into one message even if the request has the maximum number of batches.
 const MESSAGE_BYTES_MAX: usize = 512;
 const FIELD_BYTES_MAX: usize = 128;
 
