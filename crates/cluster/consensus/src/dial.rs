@@ -292,7 +292,7 @@ async fn read_welcome(
         Ok(()) => {}
         // Another process with the peer's node id is connected, or has only just disconnected.
         // Treat the duplicate as an unreachable address.
-        Err(Rejection::Duplicate(duplicate)) => return Err(End::Absent(duplicate.to_string())),
+        Err(Rejection::Duplicate(duplicate)) => return Err(End::absent(address, duplicate)),
         Err(rejection) => return Err(End::Rejected(rejection)),
     }
 
