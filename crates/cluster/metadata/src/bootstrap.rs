@@ -158,7 +158,7 @@ impl Bootstrap {
             .await
             .map_err(|_| BootstrapError::Stopping)??;
 
-        level::keeper::spawn_level_recorder(node.identity.clone(), &metadata, &tasks);
+        level::recorder::spawn(node.identity.clone(), &metadata, &tasks);
         let fatal = tasks.fatal().clone();
         tasks.spawn("rejections", OnExit::StopNode, async move {
             let error = node.wait_for_permanent_rejection(&images).await;

@@ -249,7 +249,7 @@ impl Identity {
     ///
     /// # Errors
     /// Fails on a disk error.
-    pub fn note_level(&self, level: FormatLevel) -> Result<(), IdentityError> {
+    pub fn record_level(&self, level: FormatLevel) -> Result<(), IdentityError> {
         self.change(|file| file.level = file.level.max(level))
     }
 

@@ -8,7 +8,7 @@
 
 use quipu_types::LevelRange;
 
-pub(crate) mod keeper;
+pub(crate) mod recorder;
 
 /// The levels that this node reads and writes. Tests can make a node claim the level of the next
 /// release.

@@ -300,8 +300,8 @@ fn a_level_is_noted_and_a_release_without_it_refuses_the_directory() {
     let disk = disk();
     let identity = open_as(&disk, 1).unwrap();
     assert_eq!(identity.level(), FormatLevel::FIRST);
-    identity.note_level(FormatLevel::new(9)).unwrap();
-    identity.note_level(FormatLevel::new(4)).unwrap();
+    identity.record_level(FormatLevel::new(9)).unwrap();
+    identity.record_level(FormatLevel::new(4)).unwrap();
     assert_eq!(identity.level(), FormatLevel::new(9), "the level never decreases");
     drop(identity);
     let before = content(&disk);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_consensus::Consensus;
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{NodeId, OperationError, ReplicaId, Retry, ShardId};
+use quipu_types::{NodeId, OperationError, Retry, ShardId};
 
 use super::request::{RebuildRequest, RebuildResponse};
 use crate::calls;
@@ -23,11 +23,11 @@ pub(crate) fn serve(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clo
     calls::serve_confirmations(consensus, clock);
 
     // Use weak references, because `Consensus` owns the handler.
-    let weak = Arc::downgrade(consensus);
+    let weak_consensus = Arc::downgrade(consensus);
     let metadata = metadata.downgrade();
     let clock = clock.clone();
     let handler = move |from: NodeId, payload: Bytes| {
-        let weak = weak.clone();
+        let consensus = weak_consensus.clone();
         let metadata = metadata.clone();
         let clock = clock.clone();
         async move {
@@ -35,7 +35,7 @@ pub(crate) fn serve(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clo
                 RebuildRequest::decode(&payload).ok_or("the payload is not a rebuild request")?;
             let metadata = metadata.upgrade().ok_or("the node is shutting down")?;
             let rebuild_handler =
-                RebuildHandler { consensus: weak, metadata, clock, from, rebuild_request };
+                RebuildHandler { consensus, metadata, clock, from, rebuild_request };
             Ok(rebuild_handler.respond().await.encode())
         }
     };
@@ -51,63 +51,79 @@ struct RebuildHandler {
     rebuild_request: RebuildRequest,
 }
 
+/// What a proposal requests from the metadata group.
+enum Proposal {
+    /// Check whether the node may be rebuilt, and change nothing.
+    DryRun,
+    /// Replace the node's replicas. `shards` are confirmed to have a quorum without the node.
+    Commit { shards: BTreeSet<ShardId> },
+}
+
 impl RebuildHandler {
     async fn respond(&self) -> RebuildResponse {
         let deadline = Deadline::after(&self.clock, HANDLER_TIMEOUT);
-        match self.decide(deadline).await {
-            Ok(Some(replica)) => RebuildResponse::Granted { replica },
-            Ok(None) => RebuildResponse::Possible,
-            Err(refused) => refused,
-        }
-    }
 
-    /// Returns the node's new replica id, or `None` after a dry run. The error is the refusal to
-    /// send.
-    async fn decide(&self, deadline: Deadline) -> Result<Option<ReplicaId>, RebuildResponse> {
         // Start with a dry run in the metadata group. The local image may be stale, but it is
         // current once the dry run has returned.
-        self.propose(None, deadline).await?;
+        let dry_run = self.propose(Proposal::DryRun, deadline).await;
+        if matches!(dry_run, RebuildResponse::Refused { .. }) {
+            return dry_run;
+        }
 
         let image = self.metadata.image();
         let shards: BTreeSet<ShardId> =
             image.shards_on(self.from).map(|(shard, _)| shard).collect();
-        // A test can plant a deliberate bug that skips this check.
-        if !quipu_failpoint::is_planted("plant.rebuild.without-majority") {
-            let Some(consensus) = self.consensus.upgrade() else {
-                return Err(temporary_refusal("this node is stopping".to_owned()));
-            };
-            for shard in &shards {
-                calls::confirm_majority(&consensus, &self.clock, *shard, self.from, deadline)
-                    .await
-                    .map_err(temporary_refusal)?;
-            }
+        if let Err(why) = self.confirm_majorities(&shards, deadline).await {
+            return temporary_refusal(why);
         }
         if !self.rebuild_request.is_in_earnest {
-            return Ok(None);
+            return RebuildResponse::Possible;
         }
 
         quipu_failpoint::hit("metadata.rebuild.grant.before");
-        let granted = self.propose(Some(shards), deadline).await?;
-        quipu_failpoint::hit("metadata.rebuild.grant.after");
-        Ok(granted)
+        let response = self.propose(Proposal::Commit { shards }, deadline).await;
+        if matches!(response, RebuildResponse::Granted { .. }) {
+            quipu_failpoint::hit("metadata.rebuild.grant.after");
+        }
+        response
     }
 
-    async fn propose(
+    /// Confirms that each of `shards` has a quorum without the requesting node.
+    async fn confirm_majorities(
         &self,
-        shards: Option<BTreeSet<ShardId>>,
+        shards: &BTreeSet<ShardId>,
         deadline: Deadline,
-    ) -> Result<Option<ReplicaId>, RebuildResponse> {
+    ) -> Result<(), String> {
+        if quipu_failpoint::is_planted("plant.rebuild.without-majority") {
+            return Ok(());
+        }
+
+        let consensus = self.consensus.upgrade().ok_or("this node is stopping")?;
+        for shard in shards {
+            calls::confirm_majority(&consensus, &self.clock, *shard, self.from, deadline).await?;
+        }
+        Ok(())
+    }
+
+    async fn propose(&self, proposal: Proposal, deadline: Deadline) -> RebuildResponse {
+        let shards = match proposal {
+            Proposal::DryRun => None,
+            Proposal::Commit { shards } => Some(shards),
+        };
         let RebuildRequest { directory, incarnation, .. } = self.rebuild_request;
         let request = NodeRebuild { node: self.from, directory, incarnation, shards };
         match self.metadata.propose(Command::RebuildNode(request), deadline).await {
-            Ok(Outcome::NodeRebuilding { replica }) => Ok(replica),
-            Ok(_) => Err(temporary_refusal(
-                "the metadata group responded to a different request".to_owned(),
-            )),
+            Ok(Outcome::NodeRebuilding { replica: Some(replica) }) => {
+                RebuildResponse::Granted { replica }
+            }
+            Ok(Outcome::NodeRebuilding { replica: None }) => RebuildResponse::Possible,
+            Ok(_) => {
+                temporary_refusal("the metadata group responded to a different request".to_owned())
+            }
             Err(error) => {
                 let is_final = matches!(&error, MetadataError::Refused(refusal)
                     if refusal.retry() == Retry::Never);
-                Err(RebuildResponse::Refused { why: error.to_string(), is_final })
+                RebuildResponse::Refused { why: error.to_string(), is_final }
             }
         }
     }

@@ -17,12 +17,12 @@ use crate::refusal::Refusal;
 /// left, keep their ids. All other replicas get new ids.
 pub(super) fn begin(state: &mut State, replica_move: &ReplicaMove) -> Result<Outcome, Refusal> {
     check_move(&state.image, replica_move)?;
-    Ok(Outcome::ReplicasMoving(redirect(state, replica_move)))
+    Ok(Outcome::ReplicasMoving(begin_unchecked(state, replica_move)))
 }
 
 /// Like `begin`, but without validation. The shard must exist, and the nodes must be allowed to
 /// host it.
-pub(super) fn redirect(state: &mut State, replica_move: &ReplicaMove) -> ShardRecord {
+pub(super) fn begin_unchecked(state: &mut State, replica_move: &ReplicaMove) -> ShardRecord {
     debug_assert!(state.image.shards.contains_key(&replica_move.shard), "the shard exists");
     debug_assert!(
         replica_move.to.iter().all(|node| state.image.nodes.contains_key(node)),
@@ -56,7 +56,7 @@ pub(super) fn redirect(state: &mut State, replica_move: &ReplicaMove) -> ShardRe
     debug_assert_eq!(
         record.nodes(),
         replica_move.to,
-        "the first node of a move is the preferred leader"
+        "the replicas are on the move's nodes, in the same order"
     );
     debug_assert!(
         state.image.shards[&shard]

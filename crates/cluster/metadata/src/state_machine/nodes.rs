@@ -234,6 +234,6 @@ fn fit_shards(state: &mut State, remaining: &[NodeId]) {
         let added: Vec<NodeId> =
             remaining.iter().copied().filter(|node| !to.contains(node)).collect();
         to.extend(added);
-        moves::redirect(state, &ReplicaMove { shard, to });
+        moves::begin_unchecked(state, &ReplicaMove { shard, to });
     }
 }

@@ -8,13 +8,13 @@ use crate::handle::Metadata;
 use crate::identity::{Identity, IdentityError};
 
 /// Spawns a task that records the cluster's finalized level whenever it rises.
-pub(crate) fn spawn_level_recorder(identity: Identity, metadata: &Metadata, tasks: &TaskGroup) {
+pub(crate) fn spawn(identity: Identity, metadata: &Metadata, tasks: &TaskGroup) {
     let mut images = metadata.watch();
     let fatal = tasks.fatal().clone();
     tasks.spawn("format-level", OnExit::StopNode, async move {
         loop {
             let level = images.borrow_and_update().level;
-            if let Err(reason) = record_level(&identity, level).await {
+            if let Err(reason) = record_if_higher(&identity, level).await {
                 return fatal.stop_node(reason);
             }
             if images.changed().await.is_err() {
@@ -24,13 +24,13 @@ pub(crate) fn spawn_level_recorder(identity: Identity, metadata: &Metadata, task
     });
 }
 
-async fn record_level(identity: &Identity, level: FormatLevel) -> Result<(), String> {
+async fn record_if_higher(identity: &Identity, level: FormatLevel) -> Result<(), String> {
     if level <= identity.level() {
         return Ok(());
     }
 
     let identity = identity.clone();
-    let write = tokio::task::spawn_blocking(move || identity.note_level(level));
+    let write = tokio::task::spawn_blocking(move || identity.record_level(level));
     report_write(level, write.await)
 }
 
