@@ -159,8 +159,7 @@ mod tests {
     }
 
     fn image() -> Image {
-        let mut image = Image::default();
-        image.cluster = cluster();
+        let mut image = Image { cluster: cluster(), ..Image::default() };
         let record = NodeRecord {
             address_client: String::new(),
             address_peer: String::new(),

@@ -203,8 +203,7 @@ mod tests {
 
     #[test]
     fn uneven_leaderships_do_not_cause_endless_shard_creation() {
-        let mut image = Image::default();
-        image.shards_per_node = 2;
+        let mut image = Image { shards_per_node: 2, ..Image::default() };
         for node in 1..=3 {
             image.nodes.insert(NodeId::new(node), node_record(NodeState::Active));
         }

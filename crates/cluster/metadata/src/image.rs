@@ -78,6 +78,12 @@ pub struct Image {
     pub names: Arc<Names>,
     /// Every topic.
     pub topics: SortedMap<TopicName, Arc<TopicRecord>>,
+    pub(crate) lookup: Lookup,
+}
+
+/// Indexes that are derived from the shards and topics of an image. They are not stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lookup {
     topic_ids: SortedMap<TopicId, Arc<TopicRecord>>,
     /// Partitions by shard; every shard has an entry.
     hosted: BTreeMap<ShardId, Arc<SortedMap<PartitionId, ()>>>,
@@ -314,7 +320,7 @@ impl Image {
     /// Looks up a topic by id.
     #[must_use]
     pub fn topic_by_id(&self, id: &TopicId) -> Option<&Arc<TopicRecord>> {
-        self.topic_ids.get(id)
+        self.lookup.topic_ids.get(id)
     }
 
     /// The shard that hosts a partition.
@@ -330,7 +336,8 @@ impl Image {
         &self,
         shard: ShardId,
     ) -> impl Iterator<Item = (PartitionId, &Arc<TopicRecord>)> {
-        self.hosted
+        self.lookup
+            .hosted
             .get(&shard)
             .into_iter()
             .flat_map(|hosted| hosted.keys())
@@ -350,7 +357,8 @@ impl Image {
         &self,
         shard: ShardId,
     ) -> impl Iterator<Item = (PartitionId, PartitionMove)> + '_ {
-        self.arriving
+        self.lookup
+            .arriving
             .get(&shard)
             .into_iter()
             .flat_map(|arriving| arriving.iter())
@@ -360,7 +368,7 @@ impl Image {
     /// The number of partition moves in progress.
     #[must_use]
     pub fn partitions_moving(&self) -> usize {
-        self.arriving.values().map(|arriving| arriving.len()).sum()
+        self.lookup.arriving.values().map(|arriving| arriving.len()).sum()
     }
 
     /// The partition's move in progress, if any.
@@ -372,13 +380,13 @@ impl Image {
     /// How many partitions a shard hosts.
     #[must_use]
     pub fn partition_count(&self, shard: ShardId) -> usize {
-        self.hosted.get(&shard).map_or(0, |hosted| hosted.len())
+        self.lookup.hosted.get(&shard).map_or(0, |hosted| hosted.len())
     }
 
     /// How many partitions there are.
     #[must_use]
     pub fn partitions_total(&self) -> usize {
-        self.hosted.values().map(|hosted| hosted.len()).sum()
+        self.lookup.hosted.values().map(|hosted| hosted.len()).sum()
     }
 
     /// The shard that hosts a consumer group; `None` while the cluster is forming. The result for a
@@ -456,7 +464,7 @@ impl Image {
     /// Adds a shard without partitions.
     pub fn insert_shard(&mut self, id: ShardId, shard: ShardRecord) {
         self.shards.insert(id, shard);
-        self.hosted.entry(id).or_default();
+        self.lookup.hosted.entry(id).or_default();
     }
 
     /// Whether a shard is empty: it has no partitions, no incoming partitions and no coordinator
@@ -464,7 +472,7 @@ impl Image {
     #[must_use]
     pub fn is_idle(&self, shard: ShardId) -> bool {
         self.partition_count(shard) == 0
-            && !self.arriving.contains_key(&shard)
+            && !self.lookup.arriving.contains_key(&shard)
             && !self.slices.contains(&shard)
     }
 
@@ -475,7 +483,7 @@ impl Image {
             "only an empty shard is removed"
         );
         self.shards.remove(&id);
-        self.hosted.remove(&id);
+        self.lookup.hosted.remove(&id);
     }
 
     /// Adds a topic, or replaces the topic with the same name and id. The old record must not have
@@ -498,20 +506,21 @@ impl Image {
         }
 
         for (partition, moving) in topic.moving() {
-            Arc::make_mut(self.arriving.entry(moving.to).or_default()).insert(partition, moving);
+            Arc::make_mut(self.lookup.arriving.entry(moving.to).or_default())
+                .insert(partition, moving);
         }
         for (partition, shard) in topic.placed() {
-            let hosted = self.hosted.entry(shard).or_default();
+            let hosted = self.lookup.hosted.entry(shard).or_default();
             if !hosted.contains_key(&partition) {
                 Arc::make_mut(hosted).insert(partition, ());
             }
         }
 
-        self.topic_ids.insert(topic.id, Arc::clone(&topic));
+        self.lookup.topic_ids.insert(topic.id, Arc::clone(&topic));
         self.topics.insert(topic.name.clone(), topic);
         debug_assert_eq!(
             self.topics.len(),
-            self.topic_ids.len(),
+            self.lookup.topic_ids.len(),
             "a topic has one name and one id"
         );
     }
@@ -519,10 +528,10 @@ impl Image {
     /// Removes a topic with all its partitions.
     pub fn remove_topic(&mut self, name: &TopicName) -> Option<Arc<TopicRecord>> {
         let topic = self.topics.remove(name)?;
-        self.topic_ids.remove(&topic.id);
+        self.lookup.topic_ids.remove(&topic.id);
         debug_assert_eq!(
             self.topics.len(),
-            self.topic_ids.len(),
+            self.lookup.topic_ids.len(),
             "a topic has one name and one id"
         );
 
@@ -534,17 +543,17 @@ impl Image {
     }
 
     fn remove_hosted(&mut self, partition: PartitionId, shard: ShardId) {
-        if let Some(hosted) = self.hosted.get_mut(&shard) {
+        if let Some(hosted) = self.lookup.hosted.get_mut(&shard) {
             Arc::make_mut(hosted).remove(&partition);
         }
     }
 
     fn forget_moves(&mut self, topic: &TopicRecord) {
         for (partition, moving) in topic.moving() {
-            if let Some(arriving) = self.arriving.get_mut(&moving.to) {
+            if let Some(arriving) = self.lookup.arriving.get_mut(&moving.to) {
                 Arc::make_mut(arriving).remove(&partition);
                 if arriving.is_empty() {
-                    self.arriving.remove(&moving.to);
+                    self.lookup.arriving.remove(&moving.to);
                 }
             }
         }

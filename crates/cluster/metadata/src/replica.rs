@@ -66,9 +66,7 @@ impl MetadataStateMachine {
                 let schema_rows = kv.scan(KeyPrefix::MetadataSchemas)?;
                 let subject_rows = kv.scan(KeyPrefix::MetadataSubjects)?;
                 let schemas = root.registry(&schema_rows, &subject_rows)?;
-                let (durable, mut state) = root.with_topics(&topic_rows)?;
-                state.image.schemas = schemas;
-                (durable, state)
+                root.into_state(schemas, &topic_rows)?
             }
             None => (AppliedState::default(), initial),
         };

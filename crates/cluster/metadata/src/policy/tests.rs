@@ -23,9 +23,7 @@ fn image(policies: &[(&str, &str, &str)]) -> Image {
         let settings = before.into_iter().chain([setting(key, value)]);
         all.insert(Policy::new(pattern(of), settings).expect("valid"));
     }
-    let mut image = Image::default();
-    image.policies = Arc::new(all);
-    image
+    Image { policies: Arc::new(all), ..Image::default() }
 }
 
 fn topic(name: &str, own: &[(&str, &str)]) -> TopicRecord {

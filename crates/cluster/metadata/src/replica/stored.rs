@@ -16,10 +16,13 @@ use serde::{Deserialize, Serialize};
 use crate::announcements::Announcements;
 use crate::audit::AuditHeads;
 use crate::erasures::Erasures;
-use crate::image::{Image, KafkaAddresses, NodeRecord, PlannedMoves, ShardRecord, TopicRecord};
+use crate::image::{
+    Image, KafkaAddresses, Lookup, NodeRecord, PlannedMoves, ShardRecord, TopicRecord,
+};
 use crate::names::Names;
 use crate::policy::Policies;
 use crate::schemas::Registry;
+use crate::sorted_map::SortedMap;
 use crate::state_machine::State;
 
 use registry::{Head, SchemaRow, SubjectRow};
@@ -36,7 +39,8 @@ pub struct InvalidRow(String);
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Core {
-    v: u32,
+    #[serde(rename = "v")]
+    format_version: u32,
     version: MetadataVersion,
     cluster: ClusterId,
     shards_per_node: u32,
@@ -77,7 +81,7 @@ impl Core {
     fn new(state: &State) -> Self {
         let image = &state.image;
         Self {
-            v: VERSION,
+            format_version: VERSION,
             version: image.version,
             cluster: image.cluster,
             shards_per_node: image.shards_per_node,
@@ -104,34 +108,43 @@ impl Core {
         }
     }
 
-    fn with_topics(
+    /// Builds the state, and checks that its nodes, shards and topics are consistent.
+    fn into_state(
         self,
+        schemas: Arc<Registry>,
         topics: impl Iterator<Item = Result<TopicRecord, InvalidRow>>,
     ) -> Result<State, InvalidRow> {
-        if self.v != VERSION {
-            let reason = format!("version {}, this release reads {VERSION}", self.v);
+        if self.format_version != VERSION {
+            let reason = format!("version {}, this release reads {VERSION}", self.format_version);
             return Err(InvalidRow(reason));
         }
 
-        let mut image = Image::default();
-        image.version = self.version;
-        image.cluster = self.cluster;
-        image.shards_per_node = self.shards_per_node;
-        image.level = self.level;
-        image.slices = self.slices;
-        image.policies = Arc::new(self.policies);
-        image.expelled = self.expelled;
-        image.access = self.access;
-        image.kafka = self.kafka;
-        image.names = self.names;
-        image.announcements = self.announcements;
-        image.audit = self.audit;
-        image.erasures = self.erasures;
-        image.last_backup_ms = self.last_backup_ms;
-        image.founders = self.founders;
-        image.nodes = self.nodes;
-        image.removed = self.removed;
-        image.planned = self.planned;
+        // Every field is listed, so a new field of `Image` does not compile until it is loaded.
+        let mut image = Image {
+            version: self.version,
+            cluster: self.cluster,
+            shards_per_node: self.shards_per_node,
+            level: self.level,
+            founders: self.founders,
+            nodes: self.nodes,
+            removed: self.removed,
+            expelled: self.expelled,
+            access: self.access,
+            kafka: self.kafka,
+            schemas,
+            announcements: self.announcements,
+            audit: self.audit,
+            erasures: self.erasures,
+            last_backup_ms: self.last_backup_ms,
+            planned: self.planned,
+            slices: self.slices,
+            policies: Arc::new(self.policies),
+            names: self.names,
+            // `insert_shard` and `insert_topic` fill the remaining fields below.
+            shards: BTreeMap::new(),
+            topics: SortedMap::new(),
+            lookup: Lookup::default(),
+        };
 
         for (id, shard) in self.shards {
             let mut nodes = shard.replicas.iter().chain(&shard.leaving).map(|(_, node)| node);
@@ -200,17 +213,18 @@ impl RootRow {
     ) -> Result<Arc<Registry>, InvalidRow> {
         let schemas = schemas.iter().map(|(_, row)| decode(row)).collect::<Result<_, _>>()?;
         let subjects = subjects.iter().map(|(_, row)| decode(row)).collect::<Result<_, _>>()?;
-        self.core.registry.with_rows(schemas, subjects)
+        self.core.registry.into_registry(schemas, subjects)
     }
 
-    /// Assembles the state, except for the schema registry, from the root row and the topic rows.
-    pub(super) fn with_topics(
+    /// Assembles the state from the root row, the result of [`Self::registry`] and the topic rows.
+    pub(super) fn into_state(
         self,
+        schemas: Arc<Registry>,
         rows: &[(Key, Bytes)],
     ) -> Result<(AppliedState, State), InvalidRow> {
         let membership = from_hex(&self.membership)
             .ok_or_else(|| InvalidRow("membership is not hexadecimal".to_owned()))?;
-        let state = self.core.with_topics(rows.iter().map(|(key, row)| {
+        let topics = rows.iter().map(|(key, row)| {
             let topic: TopicRecord = decode(row)?;
             // A checkpoint finds a topic's row by the topic's id. It would never replace or delete
             // a row that is stored under another id.
@@ -218,7 +232,8 @@ impl RootRow {
                 return Err(InvalidRow(format!("topic {} is stored under another id", topic.name)));
             }
             Ok(topic)
-        }))?;
+        });
+        let state = self.core.into_state(schemas, topics)?;
         Ok((AppliedState { applied: self.applied, membership }, state))
     }
 }
@@ -252,10 +267,8 @@ pub(crate) fn encode_state(state: &State) -> Bytes {
 
 pub(super) fn decode_state(bytes: &[u8]) -> Result<State, InvalidRow> {
     let document: Document = decode(bytes)?;
-    let schemas = document.core.registry.with_rows(document.schemas, document.subjects)?;
-    let mut state = document.core.with_topics(document.topics.into_iter().map(Ok))?;
-    state.image.schemas = schemas;
-    Ok(state)
+    let schemas = document.core.registry.into_registry(document.schemas, document.subjects)?;
+    document.core.into_state(schemas, document.topics.into_iter().map(Ok))
 }
 
 fn encode(row: &impl Serialize) -> Bytes {

@@ -42,7 +42,7 @@ impl Head {
     }
 
     /// Assembles the registry.
-    pub(super) fn with_rows(
+    pub(super) fn into_registry(
         self,
         schemas: Vec<SchemaRow>,
         subjects: Vec<SubjectRow>,
