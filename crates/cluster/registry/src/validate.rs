@@ -83,6 +83,7 @@ impl Schemas {
     ///
     /// # Errors
     /// `Overloaded`: the deadline passed first. `Stopping`: the node is shutting down.
+    /// `CompilerFailed`: the thread that compiles schemas failed.
     pub async fn validate(
         self: &Arc<Self>,
         batches: VecDeque<Unvalidated>,
@@ -141,7 +142,7 @@ impl Schemas {
             return Err(ValidationError::Overloaded);
         };
         if matches!(result, Err(SchemaError::Lost)) {
-            return Err(ValidationError::Overloaded);
+            return Err(ValidationError::CompilerFailed);
         }
         Ok(LoadedSchema { guid, compiled: result.map_err(|error| error.to_string()) })
     }

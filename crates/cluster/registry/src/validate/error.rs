@@ -15,8 +15,10 @@ pub enum ValidationError {
     Decompress(DecompressError),
     /// A record may be valid according to newer metadata, which this node could not get.
     Unconfirmed,
-    /// The deadline passed, or the thread that compiles schemas failed.
+    /// The deadline passed before all records were checked.
     Overloaded,
+    /// The thread that compiles schemas could not be started, or it panicked.
+    CompilerFailed,
     /// The node is shutting down.
     Stopping,
 }

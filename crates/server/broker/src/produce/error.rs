@@ -114,7 +114,9 @@ impl From<ValidationError> for ProduceError {
             ValidationError::Record(error) => Self::Record(error),
             ValidationError::Decompress(error) => Self::Decompress(error),
             ValidationError::Unconfirmed => Self::Route(RouteError::NotReady),
-            ValidationError::Overloaded => Self::Append(AppendError::Overloaded),
+            ValidationError::Overloaded | ValidationError::CompilerFailed => {
+                Self::Append(AppendError::Overloaded)
+            }
             ValidationError::Stopping => Self::Append(AppendError::Stopping),
         }
     }
