@@ -45,11 +45,14 @@ mod tag {
 /// Bytes of an encoded [`PartitionId`].
 pub(crate) const PARTITION_ID_BYTES: usize = 20;
 /// Bytes of an encoded [`PartitionConfig`].
-const CONFIG_BYTES: usize = 16;
+pub(crate) const CONFIG_BYTES: usize = 2 * size_of::<u64>();
 const MOVE_ID_BYTES: usize = 8;
-const OFFSET_BYTES: usize = 8;
+pub(crate) const OFFSET_BYTES: usize = 8;
+pub(crate) const LOG_INDEX_BYTES: usize = 8;
+/// Bytes of a leader epoch, or of an epoch base.
+pub(crate) const EPOCH_BYTES: usize = 4;
 /// Bytes of an `Open` command's body: the epoch base and the configuration.
-const OPEN_BYTES: usize = 4 + CONFIG_BYTES;
+const OPEN_BYTES: usize = EPOCH_BYTES + CONFIG_BYTES;
 /// Bytes of a `Receive` command's body: the move, the restart flag and the configuration.
 const RECEIVE_BYTES: usize = MOVE_ID_BYTES + 1 + CONFIG_BYTES;
 /// Bytes of a `TakeOver` command's body: the move, the log start and the high watermark.
@@ -57,9 +60,9 @@ const TAKE_OVER_BYTES: usize = MOVE_ID_BYTES + 2 * OFFSET_BYTES;
 /// Bytes of an `AppendIf` command's body before its batch.
 const APPEND_IF_BYTES: usize = 12;
 /// Bytes of an `Import` command's body before its batch.
-const IMPORT_BYTES: usize = 16;
+const IMPORT_BYTES: usize = MOVE_ID_BYTES + OFFSET_BYTES;
 /// Bytes of an `Adopt` command's body before the partition's state.
-const ADOPT_BYTES: usize = 12;
+const ADOPT_BYTES: usize = MOVE_ID_BYTES + EPOCH_BYTES;
 // A sealed partition whose state did not fit into `Adopt` would stay unavailable.
 const _: () = assert!(
     BUNDLE_HEADER_BYTES + COMMAND_HEADER_BYTES + ADOPT_BYTES + PartitionCheckpoint::BYTES_MAX

@@ -5,7 +5,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_consensus::AppliedState;
 use quipu_types::{EntryId, LogIndex, PartitionId, Term};
 
-use crate::bundle::{PARTITION_ID_BYTES, PartitionConfig, get_partition, put_partition};
+use crate::bundle::{
+    CONFIG_BYTES, EPOCH_BYTES, LOG_INDEX_BYTES, PARTITION_ID_BYTES, PartitionConfig, get_partition,
+    put_partition,
+};
 use crate::ownership::Ownership;
 
 /// The format version of the rows; there is only one so far. Persisted; never reuse.
@@ -14,12 +17,16 @@ const VERSION: u8 = 1;
 pub(crate) const HEADER_BYTES: usize = 4;
 /// CRC32C over everything before it.
 pub(crate) const CRC_BYTES: usize = 4;
+const GENERATION_BYTES: usize = 4;
+const TERM_BYTES: usize = 8;
+const GARBAGE_COUNT_BYTES: usize = 4;
 /// Bytes of a partition's row between its header and its move ids.
-const PARTITION_FIELDS_BYTES: usize = 32;
+const PARTITION_FIELDS_BYTES: usize =
+    GENERATION_BYTES + LOG_INDEX_BYTES + EPOCH_BYTES + CONFIG_BYTES;
 /// Bytes of a shard's row between its header and its list of garbage.
-const SHARD_FIELDS_BYTES: usize = 20;
+const SHARD_FIELDS_BYTES: usize = TERM_BYTES + LOG_INDEX_BYTES + GARBAGE_COUNT_BYTES;
 /// Bytes of one entry of [`ShardRow::garbage`]: a partition and a generation.
-const GARBAGE_ENTRY_BYTES: usize = PARTITION_ID_BYTES + 4;
+const GARBAGE_ENTRY_BYTES: usize = PARTITION_ID_BYTES + GENERATION_BYTES;
 
 /// A row is damaged, or written by a newer release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,11 +4,13 @@
 use bytes::{Buf, BufMut, Bytes};
 use quipu_types::{LogIndex, Offset, PartitionId};
 
-use crate::bundle::{get_partition, put_partition};
+use crate::bundle::{
+    LOG_INDEX_BYTES, OFFSET_BYTES, PARTITION_ID_BYTES, get_partition, put_partition,
+};
 use crate::row::{CRC_BYTES, InvalidRow, header, seal, unseal};
 
 /// Bytes of a row.
-const ROW_BYTES: usize = 36;
+const ROW_BYTES: usize = PARTITION_ID_BYTES + LOG_INDEX_BYTES + OFFSET_BYTES;
 
 /// The progress of each partition on a follower, sorted by partition. The rows stay encoded because
 /// they are searched for every chunk. With thousands of partitions, decoding them each time would

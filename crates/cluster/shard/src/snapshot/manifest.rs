@@ -3,14 +3,30 @@
 use bytes::{Buf, BufMut, Bytes};
 use quipu_types::{LogIndex, Offset, PartitionId};
 
-use crate::bundle::{PartitionConfig, get_partition, put_partition};
+use crate::bundle::{
+    CONFIG_BYTES, EPOCH_BYTES, LOG_INDEX_BYTES, OFFSET_BYTES, PARTITION_ID_BYTES, PartitionConfig,
+    get_partition, put_partition,
+};
 use crate::ownership::Ownership;
 use crate::row::{InvalidRow, header, length, seal, unseal};
 
 /// Bytes of the number of rows.
 const COUNT_BYTES: usize = 4;
-/// Bytes of a row before its state.
-const ROW_BYTES: usize = 68;
+/// Bytes of the length of a partition's state.
+const STATE_LENGTH_BYTES: usize = 4;
+/// Bytes of a row between its ownership and its state, which both vary in size. Reading these
+/// fields panics if fewer bytes remain.
+const ROW_BYTES: usize = PARTITION_ID_BYTES
+    + LOG_INDEX_BYTES
+    + EPOCH_BYTES
+    + CONFIG_BYTES
+    + 2 * OFFSET_BYTES
+    + STATE_LENGTH_BYTES;
+
+/// The header's flags if the rows omit their ownership, because all have the default one.
+const WITHOUT_OWNERSHIPS: u8 = 0;
+/// The header's flags if each row starts with its ownership.
+const WITH_OWNERSHIPS: u8 = 1;
 
 /// Every partition of a shard at one applied index, in order, and its consumer groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,7 +56,8 @@ pub(crate) struct ManifestRow {
 impl Manifest {
     pub(crate) fn encode(&self) -> Bytes {
         let has_ownerships = self.rows.iter().any(|row| row.ownership != Ownership::default());
-        let mut bytes = header(u8::from(has_ownerships));
+        let flags = if has_ownerships { WITH_OWNERSHIPS } else { WITHOUT_OWNERSHIPS };
+        let mut bytes = header(flags);
         bytes.put_u32(length(self.rows.len()));
 
         for row in &self.rows {
@@ -64,7 +81,7 @@ impl Manifest {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidRow> {
         let (flags, mut bytes) = unseal(bytes, COUNT_BYTES)?;
-        let has_ownerships = flags != 0;
+        let has_ownerships = flags != WITHOUT_OWNERSHIPS;
         let count = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
         let mut rows: Vec<ManifestRow> = Vec::with_capacity(count.min(bytes.len() / ROW_BYTES));
 
