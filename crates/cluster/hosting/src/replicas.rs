@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_consensus::{ChangeMembersError, FormerVoters, Leadership};
+use quipu_consensus::{ChangeMembersError, FormerVoters, Leadership, ReadIndexError};
 use quipu_metadata::{Command, ShardRecord};
 use quipu_node::{Node, long_poll};
 use quipu_runtime::Deadline;
@@ -154,9 +154,7 @@ async fn report_completed_move(
     as_of: MetadataVersion,
 ) {
     let deadline = Deadline::after(&local.clock, REPORT_WAIT);
-    if !quipu_failpoint::is_planted("plant.members.deposed-settles")
-        && let Err(error) = shard.group().confirm_leadership(leadership, deadline).await
-    {
+    if let Err(error) = confirm_leadership(shard, leadership, deadline).await {
         tracing::info!(shard = %shard.id(), %error, "cannot confirm yet that a replica move is complete");
         return;
     }
@@ -168,4 +166,15 @@ async fn report_completed_move(
             tracing::warn!(shard = %shard.id(), %error, "cannot record a completed replica move yet")
         }
     }
+}
+
+async fn confirm_leadership(
+    shard: &Shard,
+    leadership: Leadership,
+    deadline: Deadline,
+) -> Result<(), ReadIndexError> {
+    if quipu_failpoint::is_planted("plant.members.deposed-settles") {
+        return Ok(());
+    }
+    shard.group().confirm_leadership(leadership, deadline).await
 }

@@ -6,6 +6,7 @@
 
 use quipu_delivery::{Command, Reply};
 use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_runtime::Deadline;
 use quipu_types::{Offset, QueueId};
 
 use crate::error::QueueError;
@@ -54,14 +55,18 @@ fn queues_to_sync(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
 
 async fn sync(led: &LedPartition, counter: u64) -> Result<(), QueueError> {
     let deadline = led.command_deadline();
-    // A test can plant a deliberate bug that skips the confirmation.
-    if !quipu_failpoint::is_planted("plant.queues.sync-unconfirmed")
-        && !led.node.confirm_image_unpaced(deadline).await
-    {
+    if !confirm_image(led, deadline).await {
         return Err(RouteError::MetadataUnavailable.into());
     }
 
     let Some(queues) = queues_to_sync(led) else { return Ok(()) };
     let reply = led.propose(Command::Sync { counter, queues }, deadline).await?;
     if reply == Reply::Done { Ok(()) } else { Err(RouteError::NotReady.into()) }
+}
+
+async fn confirm_image(led: &LedPartition, deadline: Deadline) -> bool {
+    if quipu_failpoint::is_planted("plant.queues.sync-unconfirmed") {
+        return true;
+    }
+    led.node.confirm_image_unpaced(deadline).await
 }
