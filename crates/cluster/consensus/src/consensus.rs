@@ -35,7 +35,7 @@ use crate::status::{LeaderHint, RaftGroupStatus};
 mod reach;
 
 /// How long a shutdown waits for the Raft groups to stop.
-const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Consensus on one node.
 pub struct Consensus {
@@ -411,7 +411,7 @@ impl Consensus {
     pub async fn shutdown(&self) {
         let groups = std::mem::take(&mut *self.groups.write());
         let shutdowns = futures::future::join_all(groups.values().map(RaftGroup::shutdown));
-        if tokio::time::timeout(SHUTDOWN_WAIT, shutdowns).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await.is_err() {
             tracing::warn!("not all Raft groups stopped in time");
         }
 

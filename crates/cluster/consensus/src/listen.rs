@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::consensus::Consensus;
 use crate::exchange::{Frames, GREETING, Reader, codec, send};
 use crate::link::message;
-use crate::peer_service::{self, HELLO_WAIT};
+use crate::peer_service::{self, HELLO_TIMEOUT};
 use crate::{rejection, secure, transport};
 
 /// Maximum number of accepted call connections that the gRPC server has not picked up yet.
@@ -124,7 +124,7 @@ async fn serve_exchange(
 ) {
     let (source, target) = tokio::io::split(stream);
     let mut reader = Reader::<Box<dyn AsyncRead + Send + Sync + Unpin>>::new(Box::new(source));
-    let greeted = tokio::time::timeout(HELLO_WAIT, reader.expect(GREETING)).await;
+    let greeted = tokio::time::timeout(HELLO_TIMEOUT, reader.expect(GREETING)).await;
     if !matches!(greeted, Ok(Ok(()))) {
         return;
     }

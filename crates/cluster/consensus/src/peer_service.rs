@@ -30,7 +30,7 @@ mod receive_snapshot;
 pub(crate) use incoming::Incoming;
 
 /// Timeout for a caller to send its hello.
-pub(crate) const HELLO_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `quipu.peer.v1.Peer`, as [`crate::serve_peers`] serves it.
 pub type PeerService = PeerServer<Service>;
@@ -122,7 +122,7 @@ pub(crate) async fn begin(
 }
 
 async fn first_hello(frames: &mut Frames, config: &Config) -> Result<proto::Hello, Status> {
-    let frame = tokio::time::timeout(HELLO_WAIT, frames.next(config))
+    let frame = tokio::time::timeout(HELLO_TIMEOUT, frames.next(config))
         .await
         .map_err(|_| Status::deadline_exceeded("timed out waiting for the hello"))?;
     let Some(Body::Hello(hello)) = frame.and_then(first_body) else {

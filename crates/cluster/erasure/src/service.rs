@@ -45,7 +45,7 @@ const CALLS_IN_FLIGHT_MAX: usize = 32;
 /// The age from which an incomplete erasure causes a warning. It is well above the 5 minutes for
 /// which the view of a killed backup can delay an erasure.
 const SLOW_MINUTES: i64 = 15;
-const STATUS_WAIT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MINUTE_MS: i64 = 60_000;
 /// The head that is reported for a stream that is deleted or was never written.
 const NO_LIVE_HEAD: u64 = 0;
@@ -393,7 +393,7 @@ impl ErasureService {
 
     /// The nodes that the open erasure waits for, each with its status.
     pub async fn awaited_nodes(&self, image: &Image) -> Vec<(NodeId, String)> {
-        let deadline = Deadline::after(&self.node.clock, STATUS_WAIT);
+        let deadline = Deadline::after(&self.node.clock, STATUS_TIMEOUT);
         let statuses = rounds::awaited(image).into_iter().map(|node| async move {
             if node == self.node.id {
                 return (node, self.status());

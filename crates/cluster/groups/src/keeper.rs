@@ -34,7 +34,7 @@ const RENEW_AFTER_MS: u64 = 24 * 3_600_000;
 /// A new leader waits this long before it expires any group.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
 /// Timeout of a sweep, and of the offset commits that keep groups from expiring.
-const SWEEP_WAIT: Duration = Duration::from_secs(10);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the periodic work for a shard's groups while this node is the leader, until cancelled.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
@@ -248,7 +248,7 @@ impl Keeper {
         });
 
         let Some(group) = due_group else { return };
-        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_TIMEOUT);
         let command = Command::Commit { group, member: None, offsets: Vec::new() };
         if let Err(error) = self.coordinator.propose_group(&self.shard, &command, deadline).await {
             tracing::warn!(%error, "cannot renew the group of settled dead letters yet");
@@ -260,7 +260,7 @@ impl Keeper {
     async fn renew_classic_groups(&self) -> bool {
         let mut names = self.coordinator.classic.names(Leadership::of(&self.shard));
         self.shard.groups().read(|groups| names.retain(|name| groups.group(name).is_some()));
-        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_TIMEOUT);
         let renewals = names.into_iter().map(async |group| {
             let command = Command::Commit { group, member: None, offsets: Vec::new() };
             self.coordinator.propose_group(&self.shard, &command, deadline).await.is_ok()
@@ -294,7 +294,7 @@ impl Keeper {
         });
         let may_expire_groups = retention.is_some() && has_empty_group;
 
-        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_TIMEOUT);
         let known = self.coordinator.node.image_with_topics(topics.iter().copied(), deadline).await;
         let is_deleted = |topic: &TopicId| {
             known.image.topic_by_id(topic).is_none()

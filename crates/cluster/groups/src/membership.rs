@@ -33,7 +33,7 @@ const PROCESSING_TIMEOUT_MS_BOUNDS: RangeInclusive<u32> = 1_000..=86_400_000;
 /// Heartbeats are sent at least this often, so that a short session survives a few lost heartbeats.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// How long a heartbeat waits while the coordinator cannot reach a quorum.
-const MAJORITY_WAIT: Duration = Duration::from_secs(5);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a waiting heartbeat checks whether a quorum is reachable again.
 const MAJORITY_POLL: Duration = Duration::from_millis(250);
 /// Heartbeats per session timeout.
@@ -246,7 +246,7 @@ impl Coordinator {
         let is_known =
             |name| image.names.topics_of(name).iter().all(|topic| image.topic(topic).is_some());
         if !subscription.wanted.topics.iter().all(is_known) {
-            self.node.confirm_image(Deadline::after(&self.node.clock, MAJORITY_WAIT)).await;
+            self.node.confirm_image(Deadline::after(&self.node.clock, MAJORITY_TIMEOUT)).await;
         }
 
         let resolved = self.resolve(&subscription.wanted).await?;
@@ -367,7 +367,7 @@ impl Membership {
     async fn wait_for_quorum(&self) -> Result<(), GroupError> {
         let consensus = &self.coordinator.node.consensus;
         let clock = &self.coordinator.node.clock;
-        let deadline = Deadline::after(clock, MAJORITY_WAIT);
+        let deadline = Deadline::after(clock, MAJORITY_TIMEOUT);
         while !consensus.has_majority(self.shard.group()) {
             if deadline.is_past(clock) {
                 return Err(RouteError::NotLeader { leader: None }.into());

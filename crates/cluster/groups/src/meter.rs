@@ -31,7 +31,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(15);
 /// time, so that slow measurements do not run back to back.
 const WATCHED_SHARE_DIVISOR: u32 = 10;
 /// Timeout for one measurement of all groups.
-const MEASURE_WAIT: Duration = Duration::from_secs(10);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LAG: &str = "quipu_group_lag_messages";
 const LAG_SECONDS: &str = "quipu_group_lag_seconds";
@@ -223,7 +223,7 @@ impl Meter {
         let samples = self.samples();
         self.groups.retain(|name, _| samples.contains_key(name));
 
-        let deadline = Deadline::after(&self.coordinator.node.clock, MEASURE_WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, MEASURE_TIMEOUT);
         let node = &self.coordinator.node;
         let ids: BTreeSet<_> = samples.values().flat_map(Sample::topics).collect();
         let known = node.image_with_topics(ids.iter().copied(), deadline).await;

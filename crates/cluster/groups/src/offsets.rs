@@ -21,7 +21,7 @@ use crate::transactions::{self, Participant};
 use crate::{Coordinator, GroupError};
 
 /// How long the leaders may take to report the ends of partitions.
-const END_WAIT: Duration = Duration::from_secs(2);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Positions to store.
 #[derive(Clone, Debug)]
@@ -254,7 +254,7 @@ impl Coordinator {
     ) -> Option<BeyondEnd> {
         offsets.retain(|(_, offset)| offset.get() > 0);
         let request = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
-        let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_TIMEOUT));
         let states = reader_lags(&self.node, known, request, deadline).await;
 
         for (partition, offset) in offsets {

@@ -11,7 +11,7 @@ use crate::GroupError;
 
 /// How long the coordinator waits for a member to reconnect. After this time, it assumes that the
 /// member's process has exited and reassigns its partitions before the session timeout.
-const RECONNECT_WAIT: Duration = Duration::from_secs(5);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sessions of all groups that this node coordinates. Times are on the monotonic clock.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ impl Session {
             return Some(Overdue::Silent);
         }
         if let Some(since) = self.disconnected_at
-            && now.saturating_sub(since) > RECONNECT_WAIT
+            && now.saturating_sub(since) > RECONNECT_TIMEOUT
         {
             return Some(Overdue::Gone);
         }
@@ -245,8 +245,8 @@ impl Sessions {
     }
 
     /// Records that a stream ended. If the client closed the connection, `disconnected_at` is the
-    /// time at which it did so, and the session expires at most [`RECONNECT_WAIT`] later. Otherwise
-    /// the session continues until it times out.
+    /// time at which it did so, and the session expires at most [`RECONNECT_TIMEOUT`] later.
+    /// Otherwise the session continues until it times out.
     pub(crate) fn close(
         &self,
         group: &GroupName,
@@ -303,7 +303,7 @@ impl Sessions {
     /// restart, after which every member reconnects.
     ///
     /// A new coordinator does not know which members had closed their connections. It therefore
-    /// waits [`RECONNECT_WAIT`] for each, from the time at which another member has found it.
+    /// waits [`RECONNECT_TIMEOUT`] for each, from the time at which another member has found it.
     pub(crate) fn review(
         &self,
         group: &GroupName,

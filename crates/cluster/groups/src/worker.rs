@@ -26,7 +26,7 @@ use crate::{Coordinator, GroupError, subscription};
 /// Maximum number of queued changes. Beyond this, back-pressure is applied to the members' streams.
 pub(crate) const CHANGES_MAX: usize = 4_096;
 /// Timeout of a command.
-const COMMAND_WAIT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of a topic id in an encoded command, including the quotes and a comma.
 const TOPIC_ID_BYTES: usize = 39;
 
@@ -179,7 +179,7 @@ async fn propose(
     changes: &[Change],
 ) -> Result<(), GroupError> {
     let command = build_command(coordinator, shard, group, changes).await?;
-    let deadline = Deadline::after(&coordinator.node.clock, COMMAND_WAIT);
+    let deadline = Deadline::after(&coordinator.node.clock, COMMAND_TIMEOUT);
     coordinator.propose_group(shard, &command, deadline).await.map(drop)
 }
 

@@ -24,9 +24,9 @@ use crate::opening::Opening;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a shard to have a leader before concluding that there is no node to catch
 /// up with.
-const LEADER_WAIT: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of a request to a leader.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The progress of catching up after startup.
 #[derive(Debug, Default)]
@@ -91,11 +91,11 @@ pub(crate) async fn run(local: Arc<Node>, opening: Arc<Opening>, catching_up: Ar
 /// The applied index of the shard's leader. `None` if this node is the leader or there is no
 /// leader.
 pub(crate) async fn query_goal(local: &Node, shard: &Shard) -> Option<LogIndex> {
-    let deadline = Deadline::after(&local.clock, LEADER_WAIT);
+    let deadline = Deadline::after(&local.clock, LEADER_TIMEOUT);
     while !shard.is_ready_leader() && !deadline.is_past(&local.clock) {
         if let Some(node) = local.leader_elsewhere(shard.id()) {
             let request = shard.id().encode();
-            let response_deadline = Deadline::after(&local.clock, RESPONSE_WAIT);
+            let response_deadline = Deadline::after(&local.clock, RESPONSE_TIMEOUT);
             let consensus = &local.consensus;
             let response =
                 consensus.call(node, calls::SHARD_APPLIED, request, response_deadline).await;

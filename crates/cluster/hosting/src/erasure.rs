@@ -23,7 +23,7 @@ use crate::host::OpenShard;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a command to a shard, and of the wait for a local replica to catch up.
-const STEP_WAIT: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -124,7 +124,7 @@ impl Erasing {
     async fn catch_up(&self, shard: &Shard) -> Result<()> {
         let id = shard.id();
         let goal = catching_up::query_goal(&self.local, shard).await;
-        let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
+        let deadline = Deadline::after(&self.local.clock, STEP_TIMEOUT);
         let Some(goal) = goal else {
             let confirmed = shard.group().ensure_linearizable(deadline).await;
             return confirmed.map_err(|_| format!("shard {id} has no leader"));
@@ -254,7 +254,7 @@ impl Erasing {
 
     async fn seal_active_segment(&self, replica: &Searched) -> Result<()> {
         let cut = PartitionControl::Cut { partition: replica.handle.id() };
-        let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
+        let deadline = Deadline::after(&self.local.clock, STEP_TIMEOUT);
         replica
             .shard
             .control(cut, deadline)

@@ -20,10 +20,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new Raft group waits for its preferred leader to initialize it. After each such wait,
 /// the next replica in order initializes the Raft group instead. The result is the same whichever
 /// replica does it.
-const INITIALIZE_WAIT: Duration = Duration::from_secs(3);
+const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for confirming the image with the metadata group.
-const CONFIRM_WAIT: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens and removes replicas of shards. The implementation has access to the journal and the
 /// tables.
@@ -160,7 +160,7 @@ impl Host {
             }
         };
 
-        let deadline = Deadline::after(&self.local.clock, CONFIRM_WAIT);
+        let deadline = Deadline::after(&self.local.clock, CONFIRM_TIMEOUT);
         if !self.local.confirm_image(deadline).await {
             return;
         }
@@ -251,7 +251,7 @@ impl Host {
         let rank = record.founding.iter().position(|founding| *founding == own_member);
         let (Some(rank), Some(opened)) = (rank, self.opened.get(&shard.id())) else { return false };
         let waited = self.local.clock.monotonic().saturating_sub(opened.at);
-        !is_initialized && waited >= INITIALIZE_WAIT * u32::try_from(rank).unwrap_or(u32::MAX)
+        !is_initialized && waited >= INITIALIZE_TIMEOUT * u32::try_from(rank).unwrap_or(u32::MAX)
     }
 }
 

@@ -24,7 +24,7 @@ pub use plan::config;
 /// Retry interval for failed commands and for topic deletions that could not be confirmed.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a command.
-const COMMAND_WAIT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of commands in flight. Concurrent commands share bundles.
 const COMMANDS_MAX: usize = 512;
 
@@ -54,7 +54,7 @@ async fn reconcile_once(local: &Node, image: &Image, shard: &Shard) {
     let hosted = shard.hosted();
     let mut plan = Plan::make(image, id, &hosted);
     if plan.must_be_confirmed() {
-        let deadline = Deadline::after(&local.clock, COMMAND_WAIT);
+        let deadline = Deadline::after(&local.clock, COMMAND_TIMEOUT);
         let is_confirmed = local.confirm_image(deadline).await;
         plan =
             if is_confirmed { Plan::make(&local.image(), id, &hosted) } else { plan.safe_part() };
@@ -74,7 +74,7 @@ pub(crate) async fn send_commands(
     shard: &Shard,
     commands: Vec<PartitionControl>,
 ) -> Vec<PartitionControl> {
-    let deadline = Deadline::after(&local.clock, COMMAND_WAIT);
+    let deadline = Deadline::after(&local.clock, COMMAND_TIMEOUT);
     let mut commands = commands.into_iter();
     let mut in_flight = FuturesUnordered::new();
     let mut applied = Vec::new();

@@ -31,9 +31,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Poll interval while nothing is moving. It is long, because a new image announces the next move.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for confirming the image with the metadata group.
-const CONFIRM_WAIT: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for reporting a completed move to the metadata group.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Watches the image and the shard's leadership until cancelled.
 pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
@@ -127,7 +127,7 @@ async fn is_confirmed(local: &Node, shard: &Shard, record: &ShardRecord) -> bool
     if quipu_failpoint::is_planted("plant.members.unconfirmed") {
         return true;
     }
-    let deadline = Deadline::after(&local.clock, CONFIRM_WAIT);
+    let deadline = Deadline::after(&local.clock, CONFIRM_TIMEOUT);
     local.confirm_image(deadline).await
         && local.image().shards.get(&shard.id()) == Some(record)
         && shard.is_ready_leader()
@@ -153,7 +153,7 @@ async fn report_completed_move(
     replicas: BTreeSet<ReplicaId>,
     as_of: MetadataVersion,
 ) {
-    let deadline = Deadline::after(&local.clock, REPORT_WAIT);
+    let deadline = Deadline::after(&local.clock, REPORT_TIMEOUT);
     if let Err(error) = confirm_leadership(shard, leadership, deadline).await {
         tracing::info!(shard = %shard.id(), %error, "cannot confirm yet that a replica move is complete");
         return;

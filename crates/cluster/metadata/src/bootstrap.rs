@@ -57,7 +57,7 @@ use phase::Phase;
 pub use settings::Settings;
 
 /// Timeout of one registration attempt.
-const REGISTER_WAIT: Duration = Duration::from_secs(2);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Rejections lasting this long are treated as permanent.
 const PERMANENT_REJECTION_AFTER: Duration = Duration::from_secs(10);
 /// How often a running node checks whether its peers reject it.
@@ -243,7 +243,7 @@ impl Node {
         phase.enter(NO_MAJORITY.to_owned());
 
         loop {
-            let deadline = Deadline::after(&self.clock, REGISTER_WAIT);
+            let deadline = Deadline::after(&self.clock, REGISTER_TIMEOUT);
             match metadata.register_node(registration.clone(), deadline).await {
                 Ok(()) => return Ok(()),
                 Err(MetadataError::Refused(refusal)) => return Err(refusal.into()),

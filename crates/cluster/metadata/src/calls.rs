@@ -25,7 +25,7 @@ pub(crate) const CONFIRM_LEADER: u32 = 0x0004;
 pub const CONFIRM_INDEXED: u32 = 0x0005;
 
 /// How long a leader waits for its followers to confirm its leadership.
-const CONFIRM_WAIT: Duration = Duration::from_secs(3);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Registers the handler for leadership transfer requests.
 pub(crate) fn serve_transfers(consensus: &Arc<Consensus>) {
@@ -66,7 +66,7 @@ async fn confirm(
     let group =
         consensus.group(shard).ok_or_else(|| format!("shard {shard} has no replica here"))?;
 
-    let deadline = Deadline::after(&clock, CONFIRM_WAIT);
+    let deadline = Deadline::after(&clock, CONFIRM_TIMEOUT);
     group.ensure_linearizable(deadline).await.map_err(|error| error.to_string())?;
     Ok(Bytes::new())
 }
@@ -92,7 +92,7 @@ pub(crate) async fn confirm_majority(
         .map(|hint| hint.node)
         .filter(|leader| *leader != without)
         .ok_or_else(|| no_majority("no leader"))?;
-    let call_deadline = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));
+    let call_deadline = deadline.earlier(Deadline::after(clock, CONFIRM_TIMEOUT));
     consensus
         .call(leader, CONFIRM_LEADER, shard.encode(), call_deadline)
         .await

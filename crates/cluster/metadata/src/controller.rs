@@ -36,7 +36,7 @@ pub(crate) use voters::voters_wanted;
 /// Poll interval for changes that produce no new image, such as nodes going up or down.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of one step.
-const STEP_WAIT: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The controller of one node.
 pub(crate) struct Controller {
@@ -165,7 +165,7 @@ impl Controller {
     }
 
     async fn propose(&self, command: Command) -> Result<Outcome, MetadataError> {
-        self.metadata.propose(command, Deadline::after(&self.clock, STEP_WAIT)).await
+        self.metadata.propose(command, Deadline::after(&self.clock, STEP_TIMEOUT)).await
     }
 }
 

@@ -32,7 +32,7 @@ mod topics;
 const PAUSE: Duration = Duration::from_millis(25);
 /// Timeout of one attempt, after which the leader is looked up again. It is needed because a paused
 /// node keeps its connections open.
-const ATTEMPT_WAIT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Every `OTHER_NODE_EVERY`-th attempt of a proposal goes to a connected peer in turn, instead of
 /// to the last known leader, which may be stale.
@@ -172,7 +172,7 @@ impl Metadata {
         loop {
             if let Some(node) = redirected_to.take().or_else(|| self.candidate(attempt)) {
                 let clock = &self.inner.clock;
-                let attempt_deadline = deadline.earlier(Deadline::after(clock, ATTEMPT_WAIT));
+                let attempt_deadline = deadline.earlier(Deadline::after(clock, ATTEMPT_TIMEOUT));
                 let consensus = &self.inner.consensus;
                 let reply = consensus
                     .forward(node, ShardId::METADATA, bytes.clone(), attempt_deadline)

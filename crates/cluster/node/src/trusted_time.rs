@@ -38,7 +38,7 @@ const WAIT: Duration = Duration::from_secs(2);
 /// How long another node's clock reading remains valid.
 const READING_TTL: Duration = Duration::from_secs(60);
 /// How long unreachable nodes can block deletion.
-const UNREACHABLE_WAIT: Duration = Duration::from_secs(3_600);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// If the clock shows that more than this has passed since the previous process exited, the clock
 /// may be wrong.
 const ABSENCE_MAX: Duration = Duration::from_secs(86_400);
@@ -158,7 +158,7 @@ impl TrustedTime {
         let mut state = self.state();
         let monotonic = clock.monotonic();
         let is_waiting = !is_alone && state.compared_with == 0;
-        if is_waiting && monotonic.saturating_sub(state.began_at) < UNREACHABLE_WAIT {
+        if is_waiting && monotonic.saturating_sub(state.began_at) < UNREACHABLE_TIMEOUT {
             return None;
         }
         Some(state.steady.trusted_now(monotonic, self.majority_time(clock).get()))
@@ -658,7 +658,7 @@ mod tests {
         let clock = Clock::fixed(NOW_MS);
         let time = TrustedTime::new(&clock, None);
         assert_eq!(time.now(&clock, false), None);
-        tokio::time::advance(UNREACHABLE_WAIT).await;
+        tokio::time::advance(UNREACHABLE_TIMEOUT).await;
         assert!(time.now(&clock, false).is_some());
     }
 }

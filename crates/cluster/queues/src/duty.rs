@@ -21,7 +21,7 @@ use crate::{admission, metrics, sync, wait};
 const OPEN_POLL_MAX: Duration = Duration::from_millis(500);
 /// How long a partition waits for a trusted time before it is served with this node's own clock. It
 /// is long enough for two comparisons of clocks in which one node does not respond.
-const CLOCK_WAIT: Duration = Duration::from_secs(5);
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ShardDuty for Queues {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
@@ -145,7 +145,7 @@ impl Duty {
             shard_entries: Arc::clone(&self.entries),
             scanned: <_>::default(),
             holders: <_>::default(),
-            clock_wait: Deadline::after(&self.queues.node.clock, CLOCK_WAIT),
+            clock_wait: Deadline::after(&self.queues.node.clock, CLOCK_TIMEOUT),
         });
         self.queues.led.write().insert(partition, Arc::clone(&led));
         let tasks = self.tasks.child(&partition.to_string());

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use crate::error::QueueError;
 
 /// Timeout of a command that no caller's deadline bounds.
-const COMMAND_WAIT: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Minimum number of locks that are granted between two removals of ended locks from [`Holders`]. A
 /// removal scans all entries, so the number grows by one for each [`PRUNE_ENTRIES_PER_LOCK`]
@@ -110,7 +110,7 @@ impl LedPartition {
     }
 
     pub(crate) fn command_deadline(&self) -> Deadline {
-        Deadline::after(&self.node.clock, COMMAND_WAIT)
+        Deadline::after(&self.node.clock, COMMAND_TIMEOUT)
     }
 
     /// Proposes a command for the partition's queues. The command is queued before this returns,

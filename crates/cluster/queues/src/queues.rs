@@ -19,7 +19,7 @@ use crate::led::LedPartition;
 use crate::reader::Reader;
 
 /// How long a call waits for a new queue or a new leader to catch up with the metadata and the log.
-pub(crate) const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a waiting call checks whether the queue or the leader has caught up.
 pub(crate) const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
@@ -144,7 +144,7 @@ impl Queues {
         queues: &[QueueId],
         deadline: Deadline,
     ) -> Result<Arc<LedPartition>, RouteError> {
-        let deadline = deadline.earlier(Deadline::after(&self.node.clock, CATCH_UP_WAIT));
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, CATCH_UP_TIMEOUT));
         loop {
             let shard = self.node.image().shard_of(partition).ok_or(RouteError::NotReady)?;
             self.node.led_shard(shard)?;

@@ -22,7 +22,7 @@ use crate::queues::{QueueRef, Queues};
 use crate::reader::NO_READ_AHEAD;
 
 /// How long a call that finds nothing ready waits for an admission in progress.
-const ADMISSION_WAIT: Duration = Duration::from_millis(250);
+const ADMISSION_TIMEOUT: Duration = Duration::from_millis(250);
 /// After this time a call starts no further read, and returns the records that it has. It is a
 /// quarter of the shortest lock.
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
@@ -263,7 +263,7 @@ impl Queues {
 async fn wait_until_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -> bool {
     let clock = &led.node.clock;
     let end = led.end();
-    let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_WAIT));
+    let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_TIMEOUT));
     let mut state = led.handle.queues().clone();
     let mut scanned = [led.scanned.subscribe()];
 

@@ -16,7 +16,7 @@ use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TimestampMs, Top
 
 use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
-use crate::queues::{Activity, CATCH_UP_POLL, CATCH_UP_WAIT, QueueRef, Queues};
+use crate::queues::{Activity, CATCH_UP_POLL, CATCH_UP_TIMEOUT, QueueRef, Queues};
 
 /// How long records may stay ready before all waiting receivers are woken. At first only one
 /// receiver per record is woken, and that receiver may never request the record.
@@ -59,7 +59,7 @@ impl Queues {
         check_bounds("the number of queues", queues.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
         let clock = &self.node.clock;
         let deadline = self.deadline_after(wait)?;
-        let catch_up_deadline = Deadline::after(clock, CATCH_UP_WAIT);
+        let catch_up_deadline = Deadline::after(clock, CATCH_UP_TIMEOUT);
 
         let topics: BTreeMap<_, _> = queues.iter().map(|queue| (queue.id, queue.topic)).collect();
         let waiters: Vec<_> =
@@ -72,7 +72,7 @@ impl Queues {
             images.mark_unchanged();
             let find_all =
                 |known: &Known| queues.iter().try_for_each(|queue| queue.find(known).map(drop));
-            self.look_up(Deadline::after(clock, CATCH_UP_WAIT), find_all).await?;
+            self.look_up(Deadline::after(clock, CATCH_UP_TIMEOUT), find_all).await?;
 
             // Register for the wake-ups before the check below, so that none is missed.
             let mut wake_ups: Vec<_> =
@@ -164,7 +164,7 @@ impl Queues {
         let deadline = self.deadline_after(wait)?;
         loop {
             let (led, _) =
-                self.route(queue, partition, Deadline::after(clock, CATCH_UP_WAIT)).await?;
+                self.route(queue, partition, Deadline::after(clock, CATCH_UP_TIMEOUT)).await?;
 
             let mut state = led.handle.queues().clone();
             let mut topic = led.topic.clone();

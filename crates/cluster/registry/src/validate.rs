@@ -28,7 +28,7 @@ use rules::{NamedSchema, Problem, Rules};
 
 /// The length of a time slice: how long the validation of one request may occupy a thread before
 /// other requests get their turn.
-const SLICE: Duration = Duration::from_millis(100);
+const TIME_SLICE: Duration = Duration::from_millis(100);
 /// The number of invalid records after which a request reports only the first one of each batch. It
 /// bounds the response, which can be far larger than the records that it is about.
 const REPORTS_MAX: usize = 1_000;
@@ -203,7 +203,7 @@ impl Validator {
             match slice_end {
                 Some(end) if end.is_past(clock) => return Err(Pause::Yield),
                 Some(_) => {}
-                None => *slice_end = Some(Deadline::after(clock, SLICE)),
+                None => *slice_end = Some(Deadline::after(clock, TIME_SLICE)),
             }
 
             self.check_record(index, &record, &rules, topic)?;

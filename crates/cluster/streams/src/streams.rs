@@ -26,7 +26,7 @@ use crate::index::{Index, Role};
 const THREADS_MAX: usize = 32;
 const PARTITION_THREADS_MAX: usize = 4;
 /// How long a call waits for an index that is behind.
-const INDEXING_WAIT: Duration = Duration::from_secs(2);
+const INDEXING_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
 
@@ -164,7 +164,7 @@ impl Streams {
         });
 
         // The wait ends before the deadline, so that the caller learns the cause.
-        let wait = Deadline::after(clock, INDEXING_WAIT.min(deadline.remaining(clock) / 2));
+        let wait = Deadline::after(clock, INDEXING_TIMEOUT.min(deadline.remaining(clock) / 2));
         loop {
             let attempt = Arc::clone(&attempt);
             match self.run_job(partition, deadline, move |streams| attempt(streams)).await {

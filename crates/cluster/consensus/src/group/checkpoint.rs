@@ -18,7 +18,7 @@ const ENTRIES_KEPT_MIN: u64 = 256;
 /// The index up to which `purge_log_start` purges. The entry before it, at index 0, is removed too.
 const BEGINNING: LogIndex = LogIndex::new(1);
 /// Timeout for notifying openraft of a checkpoint, which takes a few messages between its tasks.
-const ANNOUNCE_WAIT: Duration = Duration::from_secs(10);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl RaftGroup {
     /// Makes all applied entries durable, and purges the covered journal entries except for a
@@ -66,7 +66,7 @@ impl RaftGroup {
             self.purge(BEGINNING).await?;
             self.inner
                 .raft
-                .wait(Some(ANNOUNCE_WAIT))
+                .wait(Some(ANNOUNCE_TIMEOUT))
                 .metrics(|metrics: &RaftMetrics<TypeConfig>| metrics.purged.is_some(), "purged")
                 .await
                 .map_err(|_| CheckpointError::Stopped)?;
@@ -150,7 +150,7 @@ impl RaftGroup {
         }
 
         self.inner.raft.trigger().snapshot().await.map_err(|_| CheckpointError::Stopped)?;
-        let announced = tokio::time::timeout(ANNOUNCE_WAIT, progress.wait_until(covers));
+        let announced = tokio::time::timeout(ANNOUNCE_TIMEOUT, progress.wait_until(covers));
         match announced.await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(CheckpointError::Stopped),

@@ -33,7 +33,7 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 pub(super) const CONCURRENT_MAX: usize = 2;
 /// Timeout for the next part of a snapshot. A sender that is silent for this long loses its slot to
 /// other transfers.
-const PART_WAIT: Duration = Duration::from_secs(30);
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before reporting a full disk to the sender, so that it does not resend the snapshot
 /// immediately.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ pub(super) async fn read_begin(
     parts: &mut Streaming<proto::SnapshotPart>,
 ) -> Result<proto::SnapshotBegin, Status> {
     let first =
-        tokio::time::timeout(super::HELLO_WAIT, parts.message()).await.map_err(|_| {
+        tokio::time::timeout(super::HELLO_TIMEOUT, parts.message()).await.map_err(|_| {
             Status::deadline_exceeded("timed out waiting for the start of the snapshot")
         })??;
     let Some(proto::SnapshotPart { part: Some(Part::Begin(begin)) }) = first else {
@@ -57,7 +57,7 @@ pub(super) async fn read_begin(
 /// Reads a later part, or returns `None` at the end of the stream. Without the timeout, a silent
 /// sender would keep its transfer slot forever.
 async fn next_part(parts: &mut Streaming<proto::SnapshotPart>) -> Result<Option<Part>, Status> {
-    let message = tokio::time::timeout(PART_WAIT, parts.message())
+    let message = tokio::time::timeout(PART_TIMEOUT, parts.message())
         .await
         .map_err(|_| Status::deadline_exceeded("timed out waiting for the sender"))??;
     Ok(message.and_then(|message| message.part))

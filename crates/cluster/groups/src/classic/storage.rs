@@ -17,7 +17,7 @@ use quipu_types::Term;
 use crate::command::{decode_outcome, encode_in_term};
 
 /// Timeout of a save. It is below the default timeout of a client's request.
-const SAVE_WAIT: Duration = Duration::from_secs(10);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Resolves to whether a save was applied. Dropping it does not cancel the save.
 pub(crate) type Saving = Shared<BoxFuture<'static, bool>>;
@@ -63,7 +63,7 @@ impl Storage for ShardStorage {
 
     fn save(&self, term: Term, name: &GroupName, group: &Group) -> Saving {
         let command = Command::SaveClassic { group: name.clone(), saved: group.save() };
-        let deadline = Deadline::after(&self.node.clock, SAVE_WAIT);
+        let deadline = Deadline::after(&self.node.clock, SAVE_TIMEOUT);
         let proposal = encode_in_term(term, command)
             .map(|command| self.shard.change_groups(command, deadline));
 

@@ -15,7 +15,7 @@ use super::piece::{self, Piece, PieceRequest};
 use crate::{metrics, reconcile};
 
 /// Timeout of one step.
-const STEP_WAIT: Duration = Duration::from_secs(10);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Poll interval while waiting for the last records.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -136,7 +136,7 @@ pub(super) async fn copy_in(
 
 impl IncomingMove<'_> {
     pub(super) fn deadline(&self) -> Deadline {
-        Deadline::after(&self.local.clock, STEP_WAIT)
+        Deadline::after(&self.local.clock, STEP_TIMEOUT)
     }
 
     /// Whether all records must be copied from the same replica. Replicas of a compacted topic may

@@ -23,7 +23,7 @@ use super::copy::{IncomingMove, MoveError};
 /// checkpoint on every replica of both shards.
 const HAND_OVER_BYTES_MIN: u64 = 1 << 20;
 /// How long a replica may take to catch up with the leaders.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Poll interval while waiting for the replica to catch up.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
@@ -161,7 +161,7 @@ pub(super) async fn serve_hand_over(
     let source_shard = own_shard(&local, request.from)?;
     let target_shard = own_shard(&local, request.to)?;
 
-    let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
+    let deadline = Deadline::after(&local.clock, CATCH_UP_TIMEOUT);
     let (source, target) = loop {
         let source =
             source_shard.hosted_partition(partition).filter(|hosted| is_cut(hosted, until));

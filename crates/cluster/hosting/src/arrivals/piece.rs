@@ -17,7 +17,7 @@ use crate::damage::{Damages, split_batches};
 /// a piece of its own.
 const PIECE_BYTES: usize = 256 << 10;
 /// How long a response may wait for the rate limit that it shares with other bulk transfers.
-const RATE_LIMIT_WAIT: Duration = Duration::from_secs(5);
+const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A range of a partition, as stored in the source shard.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(super) async fn serve_piece(
     // partition is sealed, its remaining pieces bypass the limit, because the partition is
     // unavailable until they arrive.
     if ownership.is_open() {
-        let is_admitted = local.consensus.admit_bulk(response.len(), RATE_LIMIT_WAIT).await;
+        let is_admitted = local.consensus.admit_bulk(response.len(), RATE_LIMIT_TIMEOUT).await;
         if !is_admitted {
             return Err("the node has reached its rate limit for bulk transfers".to_owned());
         }

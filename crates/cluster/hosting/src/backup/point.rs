@@ -25,9 +25,9 @@ use crate::damage::Damages;
 /// The longest pause of writes that a caller may ask for.
 pub const HOLD_MAX: Duration = Duration::from_secs(2);
 /// How long a leader waits for the confirmation of a quorum.
-const CONFIRM_WAIT: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the request to drop a view. A failure is harmless, because an unused view expires.
-const DROP_WAIT: Duration = Duration::from_millis(500);
+const DROP_TIMEOUT: Duration = Duration::from_millis(500);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A backup point that was taken.
@@ -83,7 +83,7 @@ impl Hosting {
     /// Drops the views of a point on all nodes that respond.
     pub async fn drop_point(&self, point: u64) {
         let image = self.local.image();
-        let deadline = Deadline::after(&self.local.clock, DROP_WAIT);
+        let deadline = Deadline::after(&self.local.clock, DROP_TIMEOUT);
         let nodes = image.nodes.keys();
         join_all(
             nodes.map(|node| self.call_node(*node, calls::BACKUP_DROP, point.encode(), deadline)),
@@ -112,7 +112,7 @@ impl Hosting {
 
         // Wait somewhat longer than the leaders do. The error of a leader, which names the shard
         // that is late, then arrives before this deadline.
-        let hold_deadline = deadline.earlier(Deadline::after(&local.clock, hold + DROP_WAIT));
+        let hold_deadline = deadline.earlier(Deadline::after(&local.clock, hold + DROP_TIMEOUT));
         let holds = shards_by_leader.iter().map(|(node, shards)| {
             let payload =
                 HoldRequest { point: id, hold_us: micros(hold), shards: shards.clone() }.encode();
@@ -285,7 +285,7 @@ impl Leader {
         let Pause { started_at, end, holds } = self.pauses.lock().remove(&point).ok_or(LATE)?;
 
         let clock = &local.clock;
-        let deadline = Deadline::after(&local.clock, CONFIRM_WAIT);
+        let deadline = Deadline::after(&local.clock, CONFIRM_TIMEOUT);
         let releases = holds.into_iter().map(|(id, mut hold)| async move {
             let is_unchanged = end.timeout(clock, hold.release()).await.map_err(|_| LATE)?;
             if !is_unchanged {
@@ -311,7 +311,7 @@ async fn reclaim_trimmed_files(local: &Node, shard: &Shard) {
 
     if let Some(trim) = trim {
         // If this fails, an election follows, which also adds an entry.
-        let _ = shard.control(trim, Deadline::after(&local.clock, CONFIRM_WAIT)).await;
+        let _ = shard.control(trim, Deadline::after(&local.clock, CONFIRM_TIMEOUT)).await;
     }
 }
 

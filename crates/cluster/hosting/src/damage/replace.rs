@@ -20,10 +20,10 @@ use quipu_types::record::ValidatedBatch;
 use quipu_types::{NodeId, Offset};
 
 use super::copy_lease::{CopyRequest, NEW_LEASE, Piece};
-use super::repair::{PIECE_WAIT, RepairFailure, blocking, split_batches};
+use super::repair::{PIECE_TIMEOUT, RepairFailure, blocking, split_batches};
 
 /// How long this replica may take to reach the other replica's high watermark.
-const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fetches the whole prefix from one node, and returns the offset at which it ends. If a segment to
 /// be replaced is still active, or no durable checkpoint covers it yet, requests sealing and fails
@@ -48,7 +48,7 @@ pub(super) async fn replace_with(
     let mut peer_high_watermark = Offset::ZERO;
     while let Some(Range { start: from, end: until }) = copy.missing_offsets() {
         let request = CopyRequest { partition: handle.id(), lease, from, until };
-        let deadline = Deadline::after(&local.clock, PIECE_WAIT);
+        let deadline = Deadline::after(&local.clock, PIECE_TIMEOUT);
         let payload = request.encode();
         let response = local
             .consensus
@@ -82,7 +82,7 @@ pub(super) async fn replace_with(
 
     let mut progress = handle.watch();
     let catch_up = progress.wait_for(|progress| progress.high_watermark() >= peer_high_watermark);
-    let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
+    let deadline = Deadline::after(&local.clock, CATCH_UP_TIMEOUT);
     match deadline.timeout(&local.clock, catch_up).await {
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return Err(peer_failure("it is ahead of this replica".to_owned())),

@@ -17,7 +17,7 @@ use super::{Node, PERMANENT_REJECTION_AFTER};
 use crate::replica::Images;
 
 /// How long to wait for the first connection attempt to every other node.
-const FIRST_ATTEMPTS_WAIT: Duration = Duration::from_secs(3);
+const FIRST_ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often to check whether those attempts have finished.
 const FIRST_ATTEMPTS_POLL: Duration = Duration::from_millis(10);
 /// Pause between two checks for another process.
@@ -33,7 +33,7 @@ impl Node {
     ) -> Result<(), BootstrapError> {
         let started_at = self.clock.monotonic();
         let elapsed = || self.clock.monotonic().saturating_sub(started_at);
-        while elapsed() < FIRST_ATTEMPTS_WAIT
+        while elapsed() < FIRST_ATTEMPTS_TIMEOUT
             && !self.consensus.peers().iter().all(PeerStatus::is_tried)
         {
             tokio::time::sleep(FIRST_ATTEMPTS_POLL).await;

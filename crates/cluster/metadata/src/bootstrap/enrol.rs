@@ -23,7 +23,7 @@ use quipu_types::{ClusterId, NodeId};
 use uuid::Uuid;
 
 use super::error::BootstrapError;
-use super::introduction::{Introduction, JOIN_WAIT, Request, encode};
+use super::introduction::{Introduction, JOIN_TIMEOUT, Request, encode};
 use super::phase::Phase;
 use super::settings::Settings;
 use crate::identity::{Founder, Identity, IdentityError};
@@ -32,7 +32,7 @@ use crate::refusal::Refusal;
 /// Pause between two rounds of requests, each of which opens new connections.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Timeout for resolving a name, and for one introduction.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of each request of one round, by the address that it was sent to.
 type Responses = BTreeMap<String, Result<Introduction, String>>;
@@ -186,7 +186,7 @@ impl Enrolment {
         let since = agreed_since.take().unwrap_or(now);
         let own = self.contact.introduce(&self.identity, &self.settings);
 
-        let (node, member) = match decide(&own, responses)? {
+        let (node, member) = match next_step(&own, responses)? {
             Step::Form(_) if now.saturating_sub(since) < self.settings.form_after => {
                 *agreed_since = Some(since);
                 return Err("waiting for cluster.form-after to form a new cluster".to_owned());
@@ -213,7 +213,7 @@ impl Enrolment {
         let request = Request::Join(self.settings.registration(&self.identity));
         let mut last_failure = String::new();
         for (address, member) in members {
-            let deadline = Deadline::after(&self.clock, JOIN_WAIT + RESPONSE_WAIT);
+            let deadline = Deadline::after(&self.clock, JOIN_TIMEOUT + RESPONSE_TIMEOUT);
             match request.send(&self.consensus, address, deadline).await {
                 Ok(node) => return Ok((node, member)),
                 Err(why) => last_failure = format!("waiting for a node id from {address}: {why}"),
@@ -260,7 +260,8 @@ impl Enrolment {
         let mut addresses: BTreeSet<String> =
             listed.filter(|it| !it.eq_ignore_ascii_case(&self.settings.address_peer)).collect();
         for name in &self.settings.join {
-            let lookup = tokio::time::timeout(RESPONSE_WAIT, tokio::net::lookup_host(name)).await;
+            let lookup =
+                tokio::time::timeout(RESPONSE_TIMEOUT, tokio::net::lookup_host(name)).await;
             match lookup.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(resolved) => addresses.extend(resolved.map(|address| address.to_string())),
                 Err(error) => {
@@ -271,7 +272,7 @@ impl Enrolment {
 
         let request = &Request::Introduce(self.identity.directory());
         let send = |address: String| async move {
-            let deadline = Deadline::after(&self.clock, RESPONSE_WAIT);
+            let deadline = Deadline::after(&self.clock, RESPONSE_TIMEOUT);
             let response = request.send(&self.consensus, &address, deadline).await;
             (address, response.and_then(|it| check_related(&self.settings, it)))
         };
@@ -306,7 +307,7 @@ fn check_related(settings: &Settings, other: Introduction) -> Result<Introductio
 }
 
 /// Chooses the next step, or returns the reason to wait. Performs no I/O.
-fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, String> {
+fn next_step<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, String> {
     let mut members = Vec::new();
     for (address, response) in responses {
         if let Ok(introduction) = response

@@ -19,7 +19,7 @@ use crate::handle::Metadata;
 use crate::identity::{Founder, Identity};
 
 /// Timeout for handling [`Request::Join`].
-pub(super) const JOIN_WAIT: Duration = Duration::from_secs(5);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -174,7 +174,7 @@ impl Handler {
 
     async fn join(&self, registration: NodeRegistration) -> Result<NodeId, String> {
         let image = self.metadata.image();
-        let deadline = Deadline::after(&self.clock, JOIN_WAIT);
+        let deadline = Deadline::after(&self.clock, JOIN_TIMEOUT);
 
         let mut replaces = BTreeSet::new();
         if image.owner_of(registration.directory).is_none() {

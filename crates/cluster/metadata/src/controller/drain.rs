@@ -8,7 +8,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
 use super::liveness::Liveness;
-use super::{Controller, STEP_WAIT};
+use super::{Controller, STEP_TIMEOUT};
 use crate::calls;
 use crate::command::Command;
 use crate::image::{Image, NodeRecord, NodeState};
@@ -74,7 +74,7 @@ impl Drain {
 async fn try_hand_over(controller: &Controller, handover: &Handover) -> bool {
     for successor in &handover.successors {
         let payload = (handover.shard, *successor).encode();
-        let deadline = Deadline::after(&controller.clock, STEP_WAIT);
+        let deadline = Deadline::after(&controller.clock, STEP_TIMEOUT);
         let call =
             controller.consensus.call(handover.source, calls::TRANSFER_LEADER, payload, deadline);
         match call.await {

@@ -9,7 +9,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
 use super::liveness::Liveness;
-use super::{Controller, STEP_WAIT};
+use super::{Controller, STEP_TIMEOUT};
 use crate::calls;
 use crate::image::Image;
 
@@ -54,7 +54,7 @@ impl PreferredLeaderTransfers {
         let Some(transfer) = transfer else { return };
 
         let payload = (transfer.shard, transfer.target).encode();
-        let deadline = Deadline::after(&controller.clock, STEP_WAIT);
+        let deadline = Deadline::after(&controller.clock, STEP_TIMEOUT);
         let call = async {
             // A leader cannot serve streams until it has indexed them.
             if image.partitions_of(transfer.shard).any(|(_, topic)| topic.config.is_store) {

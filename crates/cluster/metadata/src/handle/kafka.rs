@@ -10,7 +10,7 @@ use super::Metadata;
 use crate::command::Command;
 use crate::image::{Image, KafkaAddresses};
 
-const PROPOSE_WAIT: Duration = Duration::from_secs(5);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Metadata {
@@ -25,7 +25,9 @@ impl Metadata {
         let mut images = self.watch();
         while images.wait_for(is_outdated).await.is_ok() {
             let command = Command::AdvertiseKafka { node, addresses: addresses.clone() };
-            if let Err(error) = self.propose(command, Deadline::after(&clock, PROPOSE_WAIT)).await {
+            if let Err(error) =
+                self.propose(command, Deadline::after(&clock, PROPOSE_TIMEOUT)).await
+            {
                 tracing::debug!(%error, "the Kafka addresses are not published yet; retrying");
             }
             tokio::time::sleep(RETRY_PAUSE).await;

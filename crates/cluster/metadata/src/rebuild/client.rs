@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = HANDLER_TIMEOUT.saturating_add(Duration::from_secs(2));
 /// How long a node keeps retrying, which is enough for an election to finish. Restarting the node
 /// repeats the request.
-const RETRY_WAIT: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why a node was not granted new replicas.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,7 +100,7 @@ impl RebuildClient {
     }
 
     async fn send_with_retries(&self, mode: Mode) -> Result<Option<ReplicaId>, NotRebuilt> {
-        let deadline = Deadline::after(&self.clock, RETRY_WAIT);
+        let deadline = Deadline::after(&self.clock, RETRY_TIMEOUT);
         let mut last_reason = "no other node responded".to_owned();
         loop {
             for peer in &self.peers {
@@ -123,7 +123,7 @@ impl RebuildClient {
             }
 
             if deadline.is_past(&self.clock) {
-                return Err(NotRebuilt::NoAnswer { why: last_reason, wait: RETRY_WAIT });
+                return Err(NotRebuilt::NoAnswer { why: last_reason, wait: RETRY_TIMEOUT });
             }
             tokio::time::sleep(PAUSE).await;
         }

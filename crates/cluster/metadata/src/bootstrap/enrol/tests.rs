@@ -30,9 +30,9 @@ fn responses(all: impl IntoIterator<Item = Introduction>) -> Responses {
 #[test]
 fn a_cluster_is_formed_only_by_the_first_node_and_only_if_no_other_can_exist() {
     let agreed = responses([1, 2, 3, 4].map(empty));
-    assert_eq!(decide(&empty(1), &agreed), Ok(Step::Form(founders())));
+    assert_eq!(next_step(&empty(1), &agreed), Ok(Step::Form(founders())));
     for own in [empty(2), empty(4), Introduction { bootstrap: Vec::new(), ..empty(1) }] {
-        assert!(decide(&own, &agreed).is_err(), "{own:?}");
+        assert!(next_step(&own, &agreed).is_err(), "{own:?}");
     }
     for (pod, response, reason) in [
         (4, Err("timed out".to_owned()), "missing: pod-4:1 (timed out)"),
@@ -44,7 +44,7 @@ fn a_cluster_is_formed_only_by_the_first_node_and_only_if_no_other_can_exist() {
     ] {
         let mut changed = agreed.clone();
         changed.insert(empty(pod).address, response);
-        let why = decide(&empty(1), &changed).unwrap_err();
+        let why = next_step(&empty(1), &changed).unwrap_err();
         assert!(why.contains(reason), "{why}");
     }
 }
@@ -53,16 +53,16 @@ fn a_cluster_is_formed_only_by_the_first_node_and_only_if_no_other_can_exist() {
 fn only_the_directory_of_a_founder_gets_the_id_of_its_position() {
     let first = Introduction { founders: founders(), ..member(1, 9) };
     let formed = responses([first.clone()]);
-    assert_eq!(decide(&empty(2), &formed), Ok(Step::Adopt(NodeId::new(2), &first)));
+    assert_eq!(next_step(&empty(2), &formed), Ok(Step::Adopt(NodeId::new(2), &first)));
     let copy = Introduction { directory: empty(2).directory, ..empty(4) };
-    assert!(decide(&copy, &formed).unwrap_err().contains("belongs to pod-2:1"));
+    assert!(next_step(&copy, &formed).unwrap_err().contains("belongs to pod-2:1"));
     let wiped = Introduction { directory: empty(7).directory, ..empty(2) };
-    assert_eq!(decide(&wiped, &formed), Ok(Step::Join(vec![("pod-1:1", &first)])));
+    assert_eq!(next_step(&wiped, &formed), Ok(Step::Join(vec![("pod-1:1", &first)])));
 }
 
 #[test]
 fn a_node_does_not_guess_which_cluster_is_its_own() {
-    let why = decide(&empty(3), &responses([member(1, 8), member(2, 9)])).unwrap_err();
+    let why = next_step(&empty(3), &responses([member(1, 8), member(2, 9)])).unwrap_err();
     assert!(why.contains("different clusters"), "{why}");
     let settings = Settings { join: vec!["ours:1".to_owned()], ..Settings::default() };
     for (name, is_related) in [("ours:1", true), ("theirs:1", false)] {
