@@ -99,20 +99,35 @@ pub(crate) fn encode_stored(stored: &StoredMembership) -> Bytes {
 
 /// The inverse of [`encode_stored`]. Empty input is the state before the first membership.
 pub(crate) fn decode_stored(mut from: Bytes) -> Result<StoredMembership, Undecodable> {
-    if from.is_empty() {
-        return Ok(StoredMembership::default());
+    // The state before the first membership has no voters, so it is recognized by its bytes and
+    // not validated as a membership.
+    let initial = StoredMembership::default();
+    if from.is_empty() || from == encode_stored(&initial) {
+        return Ok(initial);
     }
 
     let truncated = Undecodable::new(from.len(), "stored membership is truncated");
     let id_flag = from.get_u8();
     if id_flag == WITHOUT_ID {
-        // The state before the first membership has no voters, which the decoder rejects.
-        let Ok(members) = decode(&mut from) else { return Ok(StoredMembership::default()) };
-        return Ok(StoredMembership::new(None, members));
+        return Ok(StoredMembership::new(None, decode(&mut from)?));
     }
 
     let term = from.try_get_u64_le().map_err(|_| truncated.clone())?;
     let index = from.try_get_u64_le().map_err(|_| truncated)?;
     let id = log_id(EntryId::new(Term::new(term), LogIndex::new(index)));
     Ok(StoredMembership::new(Some(id), decode(&mut from)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_membership_is_not_taken_for_the_initial_state() {
+        let initial = encode_stored(&StoredMembership::default());
+        let truncated = initial.slice(..initial.len() - 1);
+
+        assert_eq!(decode_stored(initial), Ok(StoredMembership::default()));
+        assert!(decode_stored(truncated).is_err());
+    }
 }
