@@ -108,7 +108,8 @@ impl Coordinator {
     #[must_use]
     pub fn is_loading(&self) -> bool {
         let image = self.node.image();
-        let mut shards = image.slices.iter().filter_map(|shard| self.node.shards.get(*shard));
+        let mut shards =
+            image.coordinator_shards.iter().filter_map(|shard| self.node.shards.get(*shard));
         shards.any(|shard| shard.group().leadership().is_some() && !shard.is_ready_leader())
     }
 

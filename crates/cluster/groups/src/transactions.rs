@@ -297,7 +297,7 @@ impl Coordinator {
     /// Checks an id, and that the cluster is formed.
     pub(crate) fn transactional_id(&self, id: &str) -> Result<GroupName, GroupError> {
         let image = self.node.image();
-        if image.slices.is_empty() {
+        if image.coordinator_shards.is_empty() {
             return Err(GroupError::NotFormed);
         }
         GroupName::new(id).map_err(GroupError::InvalidTransactionalId)

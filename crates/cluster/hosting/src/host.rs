@@ -248,7 +248,7 @@ impl Host {
         // Only one of the shard's initial replicas may initialize the Raft group. A replica that
         // has since replaced an initial replica may not.
         let own_member = (shard.group().replica(), self.local.id);
-        let rank = record.founding.iter().position(|founding| *founding == own_member);
+        let rank = record.initial_replicas.iter().position(|member| *member == own_member);
         let (Some(rank), Some(opened)) = (rank, self.opened.get(&shard.id())) else { return false };
         let waited = self.local.clock.monotonic().saturating_sub(opened.at);
         !is_initialized && waited >= INITIALIZE_TIMEOUT * u32::try_from(rank).unwrap_or(u32::MAX)
@@ -256,7 +256,7 @@ impl Host {
 }
 
 async fn initialize_group(shard: &Shard, record: &ShardRecord) {
-    let members = record.founding.clone();
+    let members = record.initial_replicas.clone();
     match shard.group().initialize(members).await {
         Ok(()) => tracing::info!(shard = %shard.id(), "formed a shard's group"),
         Err(InitializeError::Already) => {}

@@ -65,7 +65,8 @@ pub enum Command {
     /// with that factor.
     CreateShards {
         /// The replication factor.
-        class: u8,
+        #[serde(rename = "class")]
+        replication_factor: u8,
         /// How nodes are chosen.
         rule: Rule,
     },

@@ -113,8 +113,8 @@ impl Controller {
             return;
         }
         self.add_learners(image).await;
-        if let Some(class) = class_to_grow(image) {
-            self.create_shards(class).await;
+        if let Some(replication_factor) = factor_needing_shards(image) {
+            self.create_shards(replication_factor).await;
         }
     }
 
@@ -154,13 +154,18 @@ impl Controller {
         }
     }
 
-    async fn create_shards(&self, class: u8) {
-        match self.propose(Command::CreateShards { class, rule: Rule::LeastLoaded }).await {
+    async fn create_shards(&self, replication_factor: u8) {
+        match self
+            .propose(Command::CreateShards { replication_factor, rule: Rule::LeastLoaded })
+            .await
+        {
             Ok(Outcome::ShardsCreated(shards)) => {
-                tracing::info!(class, count = shards.len(), "created shards");
+                tracing::info!(class = replication_factor, count = shards.len(), "created shards");
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(class, %error, "cannot create shards; retrying"),
+            Err(error) => {
+                tracing::warn!(class = replication_factor, %error, "cannot create shards; retrying")
+            }
         }
     }
 
@@ -173,23 +178,25 @@ impl Controller {
 /// factor and every factor that already has shards. A factor that a topic uses already has shards,
 /// but may need more after nodes have joined. Returns `None` until all founders have registered, so
 /// that the shards of those nodes are created together.
-fn class_to_grow(image: &Image) -> Option<u8> {
+fn factor_needing_shards(image: &Image) -> Option<u8> {
     if image.pending_founders() > 0 {
         return None;
     }
-    let mut classes: Vec<u8> = image.shards.values().map(|shard| shard.class).collect();
-    classes.push(image.default_replication());
-    classes.sort_unstable();
-    classes.dedup();
+    let mut factors: Vec<u8> =
+        image.shards.values().map(|shard| shard.replication_factor).collect();
+    factors.push(image.default_replication());
+    factors.sort_unstable();
+    factors.dedup();
 
     // Leaderships are balanced by weight, so some nodes may permanently lead fewer than
     // `shards_per_node` shards. Cap the total number of shards. Otherwise new shards would be
     // created for those nodes indefinitely.
     let per_node = usize::try_from(image.shards_per_node).unwrap_or(usize::MAX);
     let shards_max = per_node.saturating_mul(image.hosts().count());
-    classes.into_iter().find(|class| {
-        image.shards_of_class(*class).count() < shards_max
-            && !state_machine::missing_shards(image, *class, Rule::LeastLoaded).is_empty()
+    factors.into_iter().find(|replication_factor| {
+        image.shards_with_factor(*replication_factor).count() < shards_max
+            && !state_machine::missing_shards(image, *replication_factor, Rule::LeastLoaded)
+                .is_empty()
     })
 }
 
@@ -215,11 +222,11 @@ mod tests {
             });
             image.insert_shard(ShardId::new(id), ShardRecord::new(replicas.to_vec(), 3));
         }
-        assert_eq!(class_to_grow(&image), Some(3), "only five of six shards exist");
+        assert_eq!(factor_needing_shards(&image), Some(3), "only five of six shards exist");
         let last = image.shards[&ShardId::new(2)].clone();
         image.insert_shard(ShardId::new(6), last);
         assert_eq!(
-            class_to_grow(&image),
+            factor_needing_shards(&image),
             None,
             "node 1 leads only one shard, but the total is sufficient"
         );

@@ -71,7 +71,7 @@ pub struct Image {
     /// The shards that coordinate consumer groups, indexed by *slice*. A slice is one of a fixed
     /// number of hash buckets for group names, and a shard may have several. Empty until shards
     /// exist.
-    pub slices: Vec<ShardId>,
+    pub coordinator_shards: Vec<ShardId>,
     /// The settings that topics inherit by name pattern.
     pub policies: Arc<Policies>,
     /// The aliases of topics, and the rule for the names of new topics.
@@ -116,15 +116,18 @@ pub struct ShardRecord {
     /// The shard's replicas. The first is the preferred leader.
     pub replicas: Vec<(ReplicaId, NodeId)>,
     /// The number of `replicas`. A move to more or fewer nodes changes it.
-    pub class: u8,
+    #[serde(rename = "class")]
+    pub replication_factor: u8,
     /// Outgoing replicas, which are removed once `replicas` have taken over.
     pub leaving: Vec<(ReplicaId, NodeId)>,
     /// The initial replicas, which may initialize the Raft group. They are kept until the Raft
     /// group is known to be initialized.
-    pub founding: Vec<(ReplicaId, NodeId)>,
+    #[serde(rename = "founding")]
+    pub initial_replicas: Vec<(ReplicaId, NodeId)>,
     /// The previous replication factor, while it is being changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub class_before: Option<u8>,
+    #[serde(rename = "class_before")]
+    pub previous_replication_factor: Option<u8>,
     /// The last image version before the latest move started. `None` if there has been no move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moved_after: Option<MetadataVersion>,
@@ -133,14 +136,14 @@ pub struct ShardRecord {
 impl ShardRecord {
     /// A shard whose Raft group is not initialized yet.
     #[must_use]
-    pub fn new(replicas: Vec<(ReplicaId, NodeId)>, class: u8) -> Self {
-        let founding = replicas.clone();
+    pub fn new(replicas: Vec<(ReplicaId, NodeId)>, replication_factor: u8) -> Self {
+        let initial_replicas = replicas.clone();
         Self {
-            founding,
+            initial_replicas,
             replicas,
-            class,
+            replication_factor,
             leaving: Vec::new(),
-            class_before: None,
+            previous_replication_factor: None,
             moved_after: None,
         }
     }
@@ -183,7 +186,7 @@ impl ShardRecord {
     /// Whether a majority of the replicas is intact without `node`.
     #[must_use]
     pub fn has_majority_without(&self, node: NodeId) -> bool {
-        2 * self.intact_nodes_without(node).count() > usize::from(self.class)
+        2 * self.intact_nodes_without(node).count() > usize::from(self.replication_factor)
     }
 
     /// The nodes of `replicas`, the preferred leader first.
@@ -198,7 +201,8 @@ impl ShardRecord {
     pub fn voter_nodes(&self) -> impl Iterator<Item = NodeId> {
         let oldest_first: BTreeSet<(ReplicaId, NodeId)> =
             self.replicas.iter().chain(&self.leaving).copied().collect();
-        let voter_count = usize::from(self.class_before.unwrap_or(self.class));
+        let voter_count =
+            usize::from(self.previous_replication_factor.unwrap_or(self.replication_factor));
         oldest_first.into_iter().take(voter_count).map(|(_, node)| node)
     }
 
@@ -206,14 +210,15 @@ impl ShardRecord {
     /// not alive, no leader can be elected and no move can progress.
     #[must_use]
     pub fn has_majority_on(&self, predicate: impl Fn(NodeId) -> bool) -> bool {
-        let voter_count = usize::from(self.class_before.unwrap_or(self.class));
+        let voter_count =
+            usize::from(self.previous_replication_factor.unwrap_or(self.replication_factor));
         2 * self.voter_nodes().filter(|node| predicate(*node)).count() > voter_count
     }
 
     /// Whether a replica move is in progress.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.class_before.is_some() || !self.leaving.is_empty()
+        self.previous_replication_factor.is_some() || !self.leaving.is_empty()
     }
 
     /// The preferred leader.
@@ -393,16 +398,19 @@ impl Image {
     /// name never changes, because slices are fixed when the first shards are created.
     #[must_use]
     pub fn coordinator_shard(&self, group: &str) -> Option<ShardId> {
-        let count = u32::try_from(self.slices.len()).ok().filter(|count| *count > 0)?;
+        let count = u32::try_from(self.coordinator_shards.len()).ok().filter(|count| *count > 0)?;
         let slice = crc32c::crc32c(group.as_bytes()) % count;
-        self.slices.get(usize::try_from(slice).ok()?).copied()
+        self.coordinator_shards.get(usize::try_from(slice).ok()?).copied()
     }
 
     /// The shards that have a replication factor.
-    pub fn shards_of_class(&self, class: u8) -> impl Iterator<Item = (ShardId, &ShardRecord)> {
+    pub fn shards_with_factor(
+        &self,
+        replication_factor: u8,
+    ) -> impl Iterator<Item = (ShardId, &ShardRecord)> {
         self.shards
             .iter()
-            .filter(move |(_, shard)| shard.class == class)
+            .filter(move |(_, shard)| shard.replication_factor == replication_factor)
             .map(|(id, shard)| (*id, shard))
     }
 
@@ -473,7 +481,7 @@ impl Image {
     pub fn is_idle(&self, shard: ShardId) -> bool {
         self.partition_count(shard) == 0
             && !self.lookup.arriving.contains_key(&shard)
-            && !self.slices.contains(&shard)
+            && !self.coordinator_shards.contains(&shard)
     }
 
     /// Removes an empty shard.

@@ -62,7 +62,7 @@ fn check_replica(
             .replicas
             .iter()
             .chain(&record.leaving)
-            .chain(&record.founding)
+            .chain(&record.initial_replicas)
             .any(|listed| *listed == (replica, node))
     });
     if is_hosted {

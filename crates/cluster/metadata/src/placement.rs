@@ -41,7 +41,7 @@ pub struct Site {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// Its replication factor.
-    pub class: u8,
+    pub replication_factor: u8,
     pub nodes: Vec<NodeId>,
 }
 
@@ -58,19 +58,19 @@ pub fn shards(
     rule: Rule,
     sites: &[Site],
     existing: &[Placed],
-    class: u8,
+    replication_factor: u8,
     leaders_per_node: u32,
 ) -> Vec<Vec<NodeId>> {
     match rule {
         Rule::LeastLoaded => {
-            if sites.len() < usize::from(class) || class == 0 {
+            if sites.len() < usize::from(replication_factor) || replication_factor == 0 {
                 return Vec::new();
             }
 
-            let mut load = Load::of(sites, existing, class);
+            let mut load = Load::of(sites, existing, replication_factor);
             let mut new_sets = Vec::new();
             while let Some(leader) = load.next_leader(leaders_per_node) {
-                let set = load.replica_set(leader, class);
+                let set = load.replica_set(leader, replication_factor);
                 load.add_replicas(&set);
                 load.add_leadership(&set);
                 new_sets.push(set);
@@ -78,7 +78,9 @@ pub fn shards(
 
             load.even_out(&mut new_sets);
             debug_assert!(
-                new_sets.iter().all(|set| BTreeSet::from_iter(set).len() == usize::from(class)),
+                new_sets
+                    .iter()
+                    .all(|set| BTreeSet::from_iter(set).len() == usize::from(replication_factor)),
                 "the replicas of a shard are on different nodes"
             );
             new_sets
@@ -96,7 +98,7 @@ pub fn shards(
 pub fn replace(
     sites: &[Site],
     existing: &[Placed],
-    class: u8,
+    replication_factor: u8,
     set: &[NodeId],
     leaving: &[NodeId],
 ) -> Option<Vec<NodeId>> {
@@ -105,8 +107,9 @@ pub fn replace(
     let replica_count =
         |node| existing.iter().filter(|placed| placed.nodes.contains(&node)).count();
     let leader_count = |node| {
-        let of_class = existing.iter().filter(|placed| placed.class == class);
-        of_class.filter(|placed| placed.nodes.first() == Some(&node)).count()
+        let with_factor =
+            existing.iter().filter(|placed| placed.replication_factor == replication_factor);
+        with_factor.filter(|placed| placed.nodes.first() == Some(&node)).count()
     };
 
     let mut new_set = set.to_vec();
@@ -173,7 +176,7 @@ struct Correction {
 }
 
 impl<'a> Load<'a> {
-    fn of(sites: &'a [Site], existing: &[Placed], class: u8) -> Self {
+    fn of(sites: &'a [Site], existing: &[Placed], replication_factor: u8) -> Self {
         let racks: BTreeMap<NodeId, &str> =
             sites.iter().map(|site| (site.node, site.rack.as_str())).collect();
         let zeros: BTreeMap<NodeId, u32> = racks.keys().map(|node| (*node, 0)).collect();
@@ -181,7 +184,7 @@ impl<'a> Load<'a> {
             Self { racks, leaders: zeros.clone(), replicas: zeros, pairs: BTreeMap::new() };
         for placed in existing {
             load.add_replicas(&placed.nodes);
-            if placed.class == class {
+            if placed.replication_factor == replication_factor {
                 load.add_leadership(&placed.nodes);
             }
         }
@@ -212,16 +215,16 @@ impl<'a> Load<'a> {
             .min_by_key(|node| (self.leaders[node], self.replicas[node], *node))
     }
 
-    fn replica_set(&self, leader: NodeId, class: u8) -> Vec<NodeId> {
+    fn replica_set(&self, leader: NodeId, replication_factor: u8) -> Vec<NodeId> {
         let mut set = vec![leader];
         let mut candidates: BTreeSet<NodeId> = self.racks.keys().copied().collect();
         candidates.remove(&leader);
-        while set.len() < usize::from(class) {
+        while set.len() < usize::from(replication_factor) {
             let follower = candidates
                 .iter()
                 .copied()
                 .min_by_key(|node| self.cost(&set, *node))
-                .expect("there are at least as many nodes as the class needs");
+                .expect("there are at least as many nodes as the factor needs");
             candidates.remove(&follower);
             set.push(follower);
         }

@@ -67,9 +67,10 @@ impl Recovery {
         let new_hosts = self.survivors.iter().cycle();
         for ((shard, record), new_host) in image.shards.iter_mut().zip(new_hosts) {
             *record = match self.holders.get(shard) {
-                Some(holder) => {
-                    ShardRecord { founding: Vec::new(), ..ShardRecord::new(vec![*holder], 1) }
-                }
+                Some(holder) => ShardRecord {
+                    initial_replicas: Vec::new(),
+                    ..ShardRecord::new(vec![*holder], 1)
+                },
                 None => {
                     emptied_shards.insert(*shard);
                     let replica = ReplicaId::new(next.next_replica);
@@ -208,14 +209,17 @@ mod tests {
         assert_eq!(image.removed.keys().copied().collect::<Vec<_>>(), [node(1), node(2)]);
         assert!(image.kafka.keys().eq(image.nodes.keys()));
         let held = &image.shards[&shard(1)];
-        assert_eq!((held.replicas.as_slice(), held.class), (&[(replica(13), node(3))][..], 1));
-        assert!(held.founding.is_empty(), "the Raft group is already initialized");
+        assert_eq!(
+            (held.replicas.as_slice(), held.replication_factor),
+            (&[(replica(13), node(3))][..], 1)
+        );
+        assert!(held.initial_replicas.is_empty(), "the Raft group is already initialized");
         let begun = &image.shards[&shard(2)];
         assert!(
             begun.replicas[0].0.get() >= REPLICAS_SKIPPED,
             "the replica id was never used: {begun:?}"
         );
-        assert_eq!(begun.founding, begun.replicas, "the Raft group is initialized again");
+        assert_eq!(begun.initial_replicas, begun.replicas, "the Raft group is initialized again");
         let topic = image.topics.values().next().unwrap();
         assert_eq!((topic.replication, topic.config.min_insync), (1, 1));
         assert_eq!(topic.config.retention_bytes, Some(7), "the topic's explicit settings are kept");

@@ -151,7 +151,7 @@ impl Target {
         let mut nodes_needed = voters_wanted(left);
         for (shard, record) in &image.shards {
             if !image.is_idle(*shard) {
-                nodes_needed = nodes_needed.max(usize::from(record.class));
+                nodes_needed = nodes_needed.max(usize::from(record.replication_factor));
             }
         }
         if left - down.len() < nodes_needed.min(left) {
@@ -194,7 +194,10 @@ impl Plan {
         }
 
         let has_few_replicas = |shard: &ShardId| {
-            image.shards.get(shard).is_some_and(|record| record.class < REPLICATION_DEFAULT)
+            image
+                .shards
+                .get(shard)
+                .is_some_and(|record| record.replication_factor < REPLICATION_DEFAULT)
         };
         // These topics have the new factor, but some of their partitions have yet to move.
         let copying_topics = image
@@ -259,10 +262,11 @@ pub(crate) fn growing_shards(image: &Image) -> BTreeSet<ShardId> {
         return growing;
     }
 
-    for shard in &image.slices {
+    for shard in &image.coordinator_shards {
         let Some(record) = image.shards.get(shard) else { continue };
-        let class_before = record.class_before.unwrap_or(record.class);
-        if record.class.min(class_before) < REPLICATION_DEFAULT {
+        let previous_replication_factor =
+            record.previous_replication_factor.unwrap_or(record.replication_factor);
+        if record.replication_factor.min(previous_replication_factor) < REPLICATION_DEFAULT {
             growing.insert(*shard);
         }
     }

@@ -73,8 +73,8 @@ impl HelloPolicy for ByImage {
 pub fn with_shards(image: Image, shards: &[Vec<NodeId>]) -> State {
     let mut state = State { image, ..State::default() };
     for nodes in shards {
-        let class = u8::try_from(nodes.len()).expect("the replica count fits in a u8");
-        state_machine::add_shard(&mut state, class, nodes);
+        let replication_factor = u8::try_from(nodes.len()).expect("the replica count fits in a u8");
+        state_machine::add_shard(&mut state, replication_factor, nodes);
     }
     state
 }

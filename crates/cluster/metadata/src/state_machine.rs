@@ -96,9 +96,9 @@ fn execute(
         Command::JoinNode { registration, replaces, confirmed } => {
             join(state, registration, &replaces, &confirmed)?
         }
-        Command::CreateShards { class, rule } => {
-            check_replication(&state.image, class)?;
-            Outcome::ShardsCreated(create_shards(state, class, rule))
+        Command::CreateShards { replication_factor, rule } => {
+            check_replication(&state.image, replication_factor)?;
+            Outcome::ShardsCreated(create_shards(state, replication_factor, rule))
         }
         Command::CreateTopic { topic, rule, name_rule } => {
             return create_topic(state, version, topic, rule, name_rule.as_deref());
@@ -329,15 +329,15 @@ fn check_replication(image: &Image, given: u8) -> Result<(), Refusal> {
 }
 
 /// Creates the missing shards with a replication factor.
-fn create_shards(state: &mut State, class: u8, rule: Rule) -> Vec<ShardId> {
+fn create_shards(state: &mut State, replication_factor: u8, rule: Rule) -> Vec<ShardId> {
     debug_assert!(
-        check_replication(&state.image, class).is_ok(),
-        "there are enough nodes for the class"
+        check_replication(&state.image, replication_factor).is_ok(),
+        "there are enough nodes for the factor"
     );
 
     let mut created = Vec::new();
-    for set in missing_shards(&state.image, class, rule) {
-        created.push(add_shard(state, class, &set));
+    for set in missing_shards(&state.image, replication_factor, rule) {
+        created.push(add_shard(state, replication_factor, &set));
     }
     place_slices(&mut state.image);
     created
@@ -346,13 +346,14 @@ fn create_shards(state: &mut State, class: u8, rule: Rule) -> Vec<ShardId> {
 /// Distributes the coordinator slices over the first shards that have the default replication
 /// factor. A slice is a hash bucket for consumer group names. The assignment is permanent.
 fn place_slices(image: &mut Image) {
-    if !image.slices.is_empty() {
+    if !image.coordinator_shards.is_empty() {
         return;
     }
     let shards: Vec<ShardId> =
-        image.shards_of_class(image.default_replication()).map(|(id, _)| id).collect();
+        image.shards_with_factor(image.default_replication()).map(|(id, _)| id).collect();
     let slices = limits::COORDINATOR_SLICES;
-    image.slices = shards.into_iter().cycle().take(usize::try_from(slices).unwrap_or(0)).collect();
+    image.coordinator_shards =
+        shards.into_iter().cycle().take(usize::try_from(slices).unwrap_or(0)).collect();
 }
 
 /// The nodes that may receive replicas.
@@ -362,17 +363,35 @@ pub(crate) fn sites(image: &Image) -> Vec<Site> {
 
 /// The replica sets of the shards to create, so that every node leads its target number of shards
 /// with a replication factor.
-pub(crate) fn missing_shards(image: &Image, class: u8, rule: Rule) -> Vec<Vec<NodeId>> {
-    placement::shards(rule, &sites(image), &placed(image), class, image.shards_per_node)
+pub(crate) fn missing_shards(
+    image: &Image,
+    replication_factor: u8,
+    rule: Rule,
+) -> Vec<Vec<NodeId>> {
+    placement::shards(
+        rule,
+        &sites(image),
+        &placed(image),
+        replication_factor,
+        image.shards_per_node,
+    )
 }
 
 /// The replica sets of the existing shards.
 pub(crate) fn placed(image: &Image) -> Vec<Placed> {
-    image.shards.values().map(|shard| Placed { class: shard.class, nodes: shard.nodes() }).collect()
+    image
+        .shards
+        .values()
+        .map(|shard| Placed { replication_factor: shard.replication_factor, nodes: shard.nodes() })
+        .collect()
 }
 
-pub(crate) fn add_shard(state: &mut State, class: u8, set: &[NodeId]) -> ShardId {
-    debug_assert_eq!(set.len(), usize::from(class), "a new shard has the replicas of its class");
+pub(crate) fn add_shard(state: &mut State, replication_factor: u8, set: &[NodeId]) -> ShardId {
+    debug_assert_eq!(
+        set.len(),
+        usize::from(replication_factor),
+        "a new shard has the replicas of its factor"
+    );
     let id = ShardId::new(state.next_shard);
     state.next_shard += 1;
 
@@ -380,7 +399,7 @@ pub(crate) fn add_shard(state: &mut State, class: u8, set: &[NodeId]) -> ShardId
     for node in set {
         replicas.push((allocate_replica_id(state), *node));
     }
-    state.image.insert_shard(id, ShardRecord::new(replicas, class));
+    state.image.insert_shard(id, ShardRecord::new(replicas, replication_factor));
     id
 }
 
@@ -491,7 +510,7 @@ fn add_partitions(
     let mut topic = TopicRecord::clone(&known);
     // A retry, or a request for the current count, leaves the version unchanged.
     if total > before {
-        if state.image.shards_of_class(topic.replication).next().is_none() {
+        if state.image.shards_with_factor(topic.replication).next().is_none() {
             // No shard has the topic's replication factor, because the topic's shards were given
             // more replicas after it was created. New shards must be created, so check that there
             // are enough nodes.
@@ -522,14 +541,19 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
 
 /// Chooses a shard with the replication factor for each of `count` partitions. Creates shards if
 /// none has that factor.
-fn place_partitions(state: &mut State, class: u8, count: u32, rule: Rule) -> Vec<ShardId> {
-    if state.image.shards_of_class(class).next().is_none() {
-        create_shards(state, class, rule);
+fn place_partitions(
+    state: &mut State,
+    replication_factor: u8,
+    count: u32,
+    rule: Rule,
+) -> Vec<ShardId> {
+    if state.image.shards_with_factor(replication_factor).next().is_none() {
+        create_shards(state, replication_factor, rule);
     }
 
     let image = &state.image;
     let loads: Vec<(ShardId, usize)> = image
-        .shards_of_class(class)
+        .shards_with_factor(replication_factor)
         .map(|(shard, _)| (shard, image.partition_count(shard)))
         .collect();
     placement::partitions(rule, &loads, count)

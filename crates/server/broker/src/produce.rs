@@ -360,7 +360,7 @@ impl Broker {
     pub(crate) fn min_insync(&self, topic: &TopicRecord, shard: ShardId) -> u8 {
         let image = self.image();
         let shard_replicas =
-            image.shards.get(&shard).map_or(topic.replication, |record| record.class);
+            image.shards.get(&shard).map_or(topic.replication, |record| record.replication_factor);
         let missing_replicas = topic.replication.saturating_sub(shard_replicas);
         topic.config.min_insync.saturating_sub(missing_replicas).max(1)
     }

@@ -151,12 +151,13 @@ impl Broker {
             }
         }
 
-        let reported = (0..).zip(&image.slices).filter(|(_, shard)| measured.contains_key(*shard));
+        let reported =
+            (0..).zip(&image.coordinator_shards).filter(|(_, shard)| measured.contains_key(*shard));
         Summary {
             topics,
             groups,
             traffic: Some(sampler.sample_traffic()),
-            slices: image.slices.len(),
+            slices: image.coordinator_shards.len(),
             reported_slices: reported.map(|(slice, _)| slice).collect(),
             series_end_ms: i64::from(sampler.step) * SUMMARY_STEP_MS,
         }

@@ -166,7 +166,7 @@ mod tests {
             version: "0".to_owned(),
             levels: LevelRange::default(),
         }));
-        commands.push(Command::CreateShards { class: 1, rule: Rule::LeastLoaded });
+        commands.push(Command::CreateShards { replication_factor: 1, rule: Rule::LeastLoaded });
         for (name, segment_bytes) in topics {
             let settings = segment_bytes.iter();
             let settings = settings.map(|bytes| Setting::parse("segment-bytes", bytes));

@@ -113,7 +113,7 @@ pub(super) fn next(
     }
 
     let voters = view.voters();
-    if record.class_before.is_some() && !wanted.is_subset(&voters) {
+    if record.previous_replication_factor.is_some() && !wanted.is_subset(&voters) {
         // The shard's replication factor is changing, so promote all new replicas together. Going
         // from one voter to three in two steps would pass through two voters, both of which are
         // needed for a quorum.
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn more_replicas_get_their_votes_at_once() {
         let mut record = record(&[1, 2, 3], &[]);
-        record.class_before = Some(1);
+        record.previous_replication_factor = Some(1);
         let one_behind = view(1, &[1], &[2, 3], &[3]);
         assert_eq!(
             next(&record, &one_behind, |_| true),

@@ -191,7 +191,10 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
     let sites = live_sites(image, &is_alive);
     let mut placements: BTreeMap<ShardId, Placed> = BTreeMap::new();
     for (shard, record) in &image.shards {
-        placements.insert(*shard, Placed { class: record.class, nodes: record.nodes() });
+        placements.insert(
+            *shard,
+            Placed { replication_factor: record.replication_factor, nodes: record.nodes() },
+        );
     }
 
     // A planned move to a node that has since gone down must not block the evacuation.
@@ -206,7 +209,7 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
             continue;
         }
 
-        let Placed { class, nodes } = placements[&shard].clone();
+        let Placed { replication_factor, nodes } = placements[&shard].clone();
         let leaving_nodes: Vec<NodeId> =
             nodes.iter().copied().filter(|node| !may_host(node)).collect();
         if leaving_nodes.is_empty() {
@@ -214,10 +217,12 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
         }
 
         let existing: Vec<Placed> = placements.values().cloned().collect();
-        let Some(to) = placement::replace(&sites, &existing, class, &nodes, &leaving_nodes) else {
+        let Some(to) =
+            placement::replace(&sites, &existing, replication_factor, &nodes, &leaving_nodes)
+        else {
             continue;
         };
-        placements.insert(shard, Placed { class, nodes: to.clone() });
+        placements.insert(shard, Placed { replication_factor, nodes: to.clone() });
         moves.push(ReplicaMove { shard, to });
     }
     moves
@@ -230,8 +235,8 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
 fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
     /// Placeholder for a replica slot that is still to be filled.
     const UNASSIGNED_NODE: NodeId = NodeId::new(u64::MAX);
-    let class = image.default_replication();
-    if class <= 2 {
+    let replication_factor = image.default_replication();
+    if replication_factor <= 2 {
         return Vec::new();
     }
 
@@ -239,13 +244,13 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
     let existing = state_machine::placed(image);
 
     let is_live_site = |node: &NodeId| sites.iter().any(|site| site.node == *node);
-    let coordinator_shards: BTreeSet<ShardId> = image.slices.iter().copied().collect();
+    let coordinator_shards: BTreeSet<ShardId> = image.coordinator_shards.iter().copied().collect();
 
     let mut moves = Vec::new();
     for shard in coordinator_shards {
         let Some(record) = image.shards.get(&shard) else { continue };
         let mut nodes = record.nodes();
-        let can_grow = record.class < class
+        let can_grow = record.replication_factor < replication_factor
             && !record.is_moving()
             && nodes.iter().all(is_live_site)
             && record.has_majority_on(&is_alive);
@@ -253,8 +258,10 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
             continue;
         }
 
-        nodes.resize(class.into(), UNASSIGNED_NODE);
-        if let Some(to) = placement::replace(&sites, &existing, class, &nodes, &[UNASSIGNED_NODE]) {
+        nodes.resize(replication_factor.into(), UNASSIGNED_NODE);
+        if let Some(to) =
+            placement::replace(&sites, &existing, replication_factor, &nodes, &[UNASSIGNED_NODE])
+        {
             moves.push(ReplicaMove { shard, to });
         }
     }
@@ -346,7 +353,7 @@ mod tests {
         for shard in [1, 2] {
             // Node 1 had the shard's only replica and is lost.
             let record = image.shards.get_mut(&ShardId::new(shard)).unwrap();
-            record.class = 1;
+            record.replication_factor = 1;
             record.replicas = vec![(ReplicaId::new(u64::from(shard)), NodeId::new(1))];
         }
         let is_alive = |node| node != NodeId::new(1);
@@ -365,10 +372,10 @@ mod tests {
         let mut image = image(&[[1, 2, 3], [1, 2, 3]], 3, &[]);
         for shard in [1, 2] {
             let record = image.shards.get_mut(&ShardId::new(shard)).unwrap();
-            record.class = 1;
+            record.replication_factor = 1;
             record.replicas.truncate(1);
         }
-        image.slices = vec![ShardId::new(2)];
+        image.coordinator_shards = vec![ShardId::new(2)];
         let all = next_moves(&image, |_| true);
         assert_eq!(all, [to(2, [1, 2, 3])], "shard 1 hosts no consumer groups and does not grow");
         assert_eq!(
@@ -407,7 +414,7 @@ mod tests {
     #[test]
     fn empty_shards_go_with_a_node_that_leaves() {
         let mut image = image(&[[1, 2, 3], [2, 3, 4], [3, 1, 2]], 5, &[1]);
-        image.slices = vec![ShardId::new(3)];
+        image.coordinator_shards = vec![ShardId::new(3)];
         assert_eq!(shards_to_remove(&image), [ShardId::new(1)], "shard 3 hosts consumer groups");
     }
 

@@ -17,54 +17,54 @@ fn count_by_node(sites: &[Site], sets: &[Vec<NodeId>]) -> Vec<usize> {
     sites.iter().map(count).collect()
 }
 
-fn any_class_and_racks() -> impl Strategy<Value = (u8, Vec<u8>)> {
-    (1..=7_u8).prop_flat_map(|class| {
-        (Just(class), prop::collection::vec(0..4_u8, usize::from(class)..=12))
+fn any_factor_and_racks() -> impl Strategy<Value = (u8, Vec<u8>)> {
+    (1..=7_u8).prop_flat_map(|factor| {
+        (Just(factor), prop::collection::vec(0..4_u8, usize::from(factor)..=12))
     })
 }
 
 proptest! {
     #[test]
     fn every_node_leads_its_share_and_sets_have_no_node_twice(
-        (class, racks) in any_class_and_racks(),
+        (factor, racks) in any_factor_and_racks(),
         per_node in 1..=6_u32,
     ) {
         let sites = sites(&racks);
-        let sets = shards(Rule::LeastLoaded, &sites, &[], class, per_node);
+        let sets = shards(Rule::LeastLoaded, &sites, &[], factor, per_node);
         for site in &sites {
             let leads = sets.iter().filter(|set| set[0] == site.node).count();
             prop_assert_eq!(leads, per_node as usize);
         }
         for set in &sets {
             let distinct: BTreeSet<NodeId> = set.iter().copied().collect();
-            prop_assert_eq!(distinct.len(), usize::from(class));
+            prop_assert_eq!(distinct.len(), usize::from(factor));
         }
-        prop_assert_eq!(&sets, &shards(Rule::LeastLoaded, &sites, &[], class, per_node));
+        prop_assert_eq!(&sets, &shards(Rule::LeastLoaded, &sites, &[], factor, per_node));
     }
 
     #[test]
     fn every_set_spans_as_many_racks_as_possible(
-        (class, racks) in any_class_and_racks(),
+        (factor, racks) in any_factor_and_racks(),
         per_node in 1..=6_u32,
     ) {
         let sites = sites(&racks);
         let rack_of: BTreeMap<NodeId, &str> =
             sites.iter().map(|site| (site.node, site.rack.as_str())).collect();
         let all: BTreeSet<&str> = rack_of.values().copied().collect();
-        for set in shards(Rule::LeastLoaded, &sites, &[], class, per_node) {
+        for set in shards(Rule::LeastLoaded, &sites, &[], factor, per_node) {
             let used: BTreeSet<&str> = set.iter().map(|node| rack_of[node]).collect();
-            prop_assert_eq!(used.len(), all.len().min(usize::from(class)));
+            prop_assert_eq!(used.len(), all.len().min(usize::from(factor)));
         }
     }
 
     #[test]
     fn without_racks_replicas_are_spread_evenly(
-        class in 1..=7_u8,
+        factor in 1..=7_u8,
         more in 0..=8_usize,
         per_node in 1..=6_u32,
     ) {
-        let sites = sites(&vec![0; usize::from(class) + more]);
-        let sets = shards(Rule::LeastLoaded, &sites, &[], class, per_node);
+        let sites = sites(&vec![0; usize::from(factor) + more]);
+        let sets = shards(Rule::LeastLoaded, &sites, &[], factor, per_node);
         let counts = count_by_node(&sites, &sets);
         prop_assert!(spread_of(&counts) <= 1, "{counts:?}");
     }
@@ -72,24 +72,26 @@ proptest! {
     /// When nodes join, only the missing shards are added to the existing placement.
     #[test]
     fn a_node_that_joins_gets_its_share(
-        class in 1..=5_u8,
+        factor in 1..=5_u8,
         nodes in 0..=5_usize,
         joining in 1..=3_usize,
         per_node in 1..=4_u32,
     ) {
-        let nodes = usize::from(class) + nodes;
+        let nodes = usize::from(factor) + nodes;
         let all = sites(&vec![0; nodes + joining]);
-        let first = shards(Rule::LeastLoaded, &all[..nodes], &[], class, per_node);
+        let first = shards(Rule::LeastLoaded, &all[..nodes], &[], factor, per_node);
         let placed = |sets: &[Vec<NodeId>]| -> Vec<Placed> {
-            sets.iter().map(|nodes| Placed { class, nodes: nodes.clone() }).collect()
+            sets.iter()
+                .map(|nodes| Placed { replication_factor: factor, nodes: nodes.clone() })
+                .collect()
         };
-        let second = shards(Rule::LeastLoaded, &all, &placed(&first), class, per_node);
+        let second = shards(Rule::LeastLoaded, &all, &placed(&first), factor, per_node);
         prop_assert_eq!(second.len(), joining * per_node as usize);
         for set in &second {
             prop_assert!(set[0].get() > nodes as u64, "only the new nodes lead the new shards");
         }
         let both: Vec<Vec<NodeId>> = first.into_iter().chain(second).collect();
-        prop_assert!(shards(Rule::LeastLoaded, &all, &placed(&both), class, per_node).is_empty());
+        prop_assert!(shards(Rule::LeastLoaded, &all, &placed(&both), factor, per_node).is_empty());
     }
 
     #[test]
@@ -170,9 +172,9 @@ fn too_few_nodes_give_no_shards_and_no_shards_no_places() {
 #[test]
 fn a_decommissioning_node_gets_no_replicas_even_if_it_is_the_emptiest() {
     let nodes = [1, 2, 4].map(NodeId::new).to_vec();
-    let existing = [Placed { class: 3, nodes }];
-    for (class, per_node) in [(2, 1), (2, 4), (3, 2)] {
-        let made = shards(Rule::LeastLoaded, &sites(&[0, 0, 0]), &existing, class, per_node);
+    let existing = [Placed { replication_factor: 3, nodes }];
+    for (factor, per_node) in [(2, 1), (2, 4), (3, 2)] {
+        let made = shards(Rule::LeastLoaded, &sites(&[0, 0, 0]), &existing, factor, per_node);
         assert!(!made.is_empty());
         assert!(made.iter().flatten().all(|node| *node != NodeId::new(4)), "{made:?}");
     }

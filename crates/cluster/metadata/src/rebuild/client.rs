@@ -133,7 +133,7 @@ impl RebuildClient {
         let rebuild_request = RebuildRequest {
             directory: self.identity.directory(),
             incarnation: self.identity.incarnation(),
-            is_in_earnest: mode == Mode::Rebuild,
+            should_commit: mode == Mode::Rebuild,
         };
 
         let deadline = Deadline::after(&self.clock, REQUEST_TIMEOUT);

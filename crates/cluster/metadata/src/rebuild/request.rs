@@ -13,7 +13,8 @@ pub(super) struct RebuildRequest {
     /// The node's incarnation.
     pub(super) incarnation: Incarnation,
     /// True to request the replicas; false for a dry run.
-    pub(super) is_in_earnest: bool,
+    #[serde(rename = "is_in_earnest")]
+    pub(super) should_commit: bool,
 }
 
 /// The response to a rebuild request.

@@ -76,7 +76,7 @@ impl RebuildHandler {
         if let Err(why) = self.confirm_majorities(&shards, deadline).await {
             return temporary_refusal(why);
         }
-        if !self.rebuild_request.is_in_earnest {
+        if !self.rebuild_request.should_commit {
             return RebuildResponse::Possible;
         }
 

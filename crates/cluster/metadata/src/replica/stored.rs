@@ -48,7 +48,8 @@ struct Core {
     founders: BTreeMap<NodeId, DirectoryId>,
     nodes: BTreeMap<NodeId, NodeRecord>,
     shards: BTreeMap<ShardId, ShardRecord>,
-    slices: Vec<ShardId>,
+    #[serde(rename = "slices")]
+    coordinator_shards: Vec<ShardId>,
     removed: BTreeMap<NodeId, DirectoryId>,
     planned: PlannedMoves,
     #[serde(default, skip_serializing_if = "Policies::is_empty")]
@@ -89,7 +90,7 @@ impl Core {
             founders: image.founders.clone(),
             nodes: image.nodes.clone(),
             shards: image.shards.clone(),
-            slices: image.slices.clone(),
+            coordinator_shards: image.coordinator_shards.clone(),
             removed: image.removed.clone(),
             planned: image.planned.clone(),
             policies: Policies::clone(&image.policies),
@@ -137,7 +138,7 @@ impl Core {
             erasures: self.erasures,
             last_backup_ms: self.last_backup_ms,
             planned: self.planned,
-            slices: self.slices,
+            coordinator_shards: self.coordinator_shards,
             policies: Arc::new(self.policies),
             names: self.names,
             // `insert_shard` and `insert_topic` fill the remaining fields below.

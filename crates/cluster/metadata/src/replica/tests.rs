@@ -42,7 +42,7 @@ impl Bench {
             version: "1".into(),
             levels: LevelRange::default(),
         }));
-        bench.run(Command::CreateShards { class: 1, rule: Rule::LeastLoaded });
+        bench.run(Command::CreateShards { replication_factor: 1, rule: Rule::LeastLoaded });
         bench
     }
 

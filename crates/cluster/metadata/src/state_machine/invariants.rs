@@ -55,7 +55,7 @@ impl Summary {
             is_formed: image.is_formed(),
             shards: image.shards.len(),
             are_shards_valid: image.shards.values().all(|record| is_valid_shard(state, record)),
-            slices: image.slices.len(),
+            slices: image.coordinator_shards.len(),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
             last_schema: image.schemas.last_id,
@@ -112,13 +112,13 @@ fn is_valid_shard(state: &State, record: &ShardRecord) -> bool {
     let target_nodes: BTreeSet<_> = record.replicas.iter().map(|(_, node)| node).collect();
     let all_replicas = || record.replicas.iter().chain(&record.leaving);
 
-    let has_its_class = record.replicas.len() == usize::from(record.class);
+    let has_all_replicas = record.replicas.len() == usize::from(record.replication_factor);
     let has_distinct_nodes = target_nodes.len() == record.replicas.len();
     let is_no_target_leaving =
         record.leaving.iter().all(|replica| !record.replicas.contains(replica));
     let are_ids_allocated = all_replicas().all(|(id, _)| id.get() < state.next_replica);
     let are_nodes_registered = all_replicas().all(|(_, node)| state.image.nodes.contains_key(node));
-    has_its_class
+    has_all_replicas
         && has_distinct_nodes
         && is_no_target_leaving
         && are_ids_allocated

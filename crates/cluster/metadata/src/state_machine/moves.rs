@@ -66,11 +66,12 @@ pub(super) fn begin_unchecked(state: &mut State, replica_move: &ReplicaMove) -> 
         "a replica stays or is outgoing until the shard is settled"
     );
 
-    let class = u8::try_from(replica_move.to.len()).expect("the replica count was validated");
-    if class != record.class {
-        record.class_before.get_or_insert(record.class);
+    let replication_factor =
+        u8::try_from(replica_move.to.len()).expect("the replica count was validated");
+    if replication_factor != record.replication_factor {
+        record.previous_replication_factor.get_or_insert(record.replication_factor);
     }
-    record.class = class;
+    record.replication_factor = replication_factor;
     record.moved_after = Some(state.image.version);
     state.image.shards.insert(shard, record.clone());
     record
@@ -94,8 +95,8 @@ pub(super) fn settle(
 
     if targets == *replicas && !is_outdated {
         record.leaving.clear();
-        record.founding.clear();
-        record.class_before = None;
+        record.initial_replicas.clear();
+        record.previous_replication_factor = None;
         debug_assert!(!record.is_moving(), "settling ends every kind of move");
     }
     Ok(Outcome::ShardSettled(record.clone()))
@@ -142,11 +143,11 @@ fn check_move(image: &Image, replica_move: &ReplicaMove) -> Result<(), Refusal> 
     let given = replica_move.to.len();
     // Consumer groups cannot move to another shard, so their shard may grow to the default
     // replication factor.
-    let may_grow = given > usize::from(record.class)
+    let may_grow = given > usize::from(record.replication_factor)
         && given == usize::from(image.default_replication())
-        && image.slices.contains(&shard);
-    if given != usize::from(record.class) && !may_grow {
-        return Err(invalid(format!("it has {} replicas, not {given}", record.class)));
+        && image.coordinator_shards.contains(&shard);
+    if given != usize::from(record.replication_factor) && !may_grow {
+        return Err(invalid(format!("it has {} replicas, not {given}", record.replication_factor)));
     }
 
     for (position, node) in replica_move.to.iter().enumerate() {

@@ -223,7 +223,7 @@ fn fit_shards(state: &mut State, remaining: &[NodeId]) {
         .shards
         .iter()
         .filter(|(shard, record)| {
-            usize::from(record.class) > remaining.len() && !image.is_idle(**shard)
+            usize::from(record.replication_factor) > remaining.len() && !image.is_idle(**shard)
         })
         .map(|(shard, _)| *shard)
         .collect();

@@ -86,8 +86,9 @@ pub(super) fn set_replication(
     topic.config.check(replication)?;
 
     let image = &state.image;
-    let has_new_factor =
-        |shard: &ShardId| image.shards.get(shard).is_some_and(|record| record.class == replication);
+    let has_new_factor = |shard: &ShardId| {
+        image.shards.get(shard).is_some_and(|record| record.replication_factor == replication)
+    };
     let mut moving: Vec<PartitionIndex> = Vec::new();
     for (partition, shard) in old_topic.placed() {
         let planned = old_topic.moves.get(&partition.index).map(|moving| moving.to);
@@ -113,10 +114,10 @@ pub(super) fn set_replication(
 
 fn check_shard(image: &Image, topic: &TopicRecord, shard: ShardId) -> Result<(), Refusal> {
     let record = image.shards.get(&shard).ok_or(Refusal::UnknownShard { shard })?;
-    if record.class == topic.replication {
+    if record.replication_factor == topic.replication {
         return Ok(());
     }
-    let has = record.class;
+    let has = record.replication_factor;
     let needs = topic.replication;
     let reason = format!("it has {has} replicas, partitions of {} have {needs}", topic.name);
     Err(Refusal::InvalidPlacement { shard, reason })

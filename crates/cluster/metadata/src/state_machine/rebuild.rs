@@ -64,7 +64,7 @@ fn replace_replica(state: &mut State, record: &mut ShardRecord, node: NodeId) {
         record.moved_after = Some(state.image.version);
     }
     // The Raft group is initialized, because its quorum was confirmed.
-    record.founding.clear();
+    record.initial_replicas.clear();
 }
 
 fn check(image: &Image, request: &NodeRebuild) -> Result<(), Refusal> {
@@ -87,15 +87,15 @@ fn check(image: &Image, request: &NodeRebuild) -> Result<(), Refusal> {
 
     // Report permanent obstacles before temporary ones. One of two replicas is no majority.
     let shards = || image.shards_on(node);
-    if let Some((shard, record)) = shards().find(|(_, record)| record.class <= 2) {
-        return Err(Refusal::TooFewReplicas { node, shard, replicas: record.class });
+    if let Some((shard, record)) = shards().find(|(_, record)| record.replication_factor <= 2) {
+        return Err(Refusal::TooFewReplicas { node, shard, replicas: record.replication_factor });
     }
     match shards().find(|(_, record)| !record.has_majority_without(node)) {
         Some((shard, record)) => Err(Refusal::TooFewWhole {
             node,
             shard,
             whole: record.intact_nodes_without(node).count(),
-            replicas: record.class,
+            replicas: record.replication_factor,
         }),
         None => Ok(()),
     }

@@ -68,15 +68,16 @@ fn form(nodes: u64) -> Command {
     }
 }
 
-/// A cluster of registered nodes with shards of its default class.
+/// A cluster of registered nodes with shards of its default factor.
 fn formed(nodes: u64) -> State {
     let mut state = State::default();
     run(&mut state, form(nodes)).expect("form");
     for node in 1..=nodes {
         run(&mut state, Command::RegisterNode(registration(node))).expect("register");
     }
-    let class = state.image.default_replication();
-    run(&mut state, Command::CreateShards { class, rule: RULE }).expect("create shards");
+    let replication_factor = state.image.default_replication();
+    run(&mut state, Command::CreateShards { replication_factor, rule: RULE })
+        .expect("create shards");
     state
 }
 
@@ -183,8 +184,8 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ("alter below the majority", &three, alter("taken", &[("min-insync", "1")], &[]), "min-insync = \"1\": with replication 3 use 2 to 3: at least a majority of the replicas, and at most all of them".into()),
         ("one bad setting of two", &three, alter("taken", &[("retention-time", "7d"), ("min-insync", "7")], &[]), "min-insync = \"7\": with replication 3 use 2 to 3: at least a majority of the replicas, and at most all of them".into()),
         ("set and reset", &three, alter("taken", &[("min-acks", "quorum")], &[ConfigKey::MinAcks]), "min-acks is set and reset by the same request: keep one of the two".into()),
-        ("shards of no replicas", &three, Command::CreateShards { class: 0, rule: RULE }, "replication 0 is out of range: use 1 to 3, the number of nodes (3)".into()),
-        ("shards of too many replicas", &three, Command::CreateShards { class: 5, rule: RULE }, "replication 5 is out of range: use 1 to 3, the number of nodes (3)".into()),
+        ("shards of no replicas", &three, Command::CreateShards { replication_factor: 0, rule: RULE }, "replication 0 is out of range: use 1 to 3, the number of nodes (3)".into()),
+        ("shards of too many replicas", &three, Command::CreateShards { replication_factor: 5, rule: RULE }, "replication 5 is out of range: use 1 to 3, the number of nodes (3)".into()),
         ("another cluster", &three, Command::FormCluster { cluster: cluster(8), founders: vec![], shards_per_node: 1, level: FormatLevel::FIRST }, "this cluster is 09090909-0909-0909-0909-090909090909, not 08080808-0808-0808-0808-080808080808".into()),
         ("wiped disk", &three, other(2, |new| new.directory = DirectoryId::default()), format!("node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`. A node without node.id needs only an empty directory")),
         ("wiped disk of a founder that never registered", &forming, other(3, |new| new.directory = DirectoryId::default()), format!("node 3 is known with data directory 03030303-0303-0303-0303-030303030303, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 3's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 3 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 3`. A node without node.id needs only an empty directory")),
@@ -224,15 +225,15 @@ fn partitions_are_spread_over_the_leaders() {
 }
 
 #[test]
-fn the_shards_of_a_class_are_created_with_its_first_topic() {
+fn the_shards_of_a_replication_factor_are_created_with_its_first_topic() {
     let mut state = formed(5);
     let before = state.image.shards.len();
     run(&mut state, topic("copies", 1, 4, Some(5))).expect("create");
-    assert_eq!(state.image.shards_of_class(5).count(), 20, "four for each of five nodes");
+    assert_eq!(state.image.shards_with_factor(5).count(), 20, "four for each of five nodes");
     assert_eq!(state.image.shards.len(), before + 20);
     run(&mut state, topic("more", 2, 4, Some(5))).expect("create");
     assert_eq!(state.image.shards.len(), before + 20, "the second topic reuses the shards");
-    for (_, shard) in state.image.shards_of_class(5) {
+    for (_, shard) in state.image.shards_with_factor(5) {
         assert_eq!(shard.replicas.len(), 5);
     }
 }
@@ -242,7 +243,7 @@ fn replica_ids_are_never_used_twice_and_are_no_node_ids() {
     let mut state = formed(3);
     run(&mut state, topic("a", 1, 1, Some(1))).expect("create");
     run(&mut state, Command::RegisterNode(registration(4))).expect("register");
-    run(&mut state, Command::CreateShards { class: 3, rule: RULE }).expect("create");
+    run(&mut state, Command::CreateShards { replication_factor: 3, rule: RULE }).expect("create");
     let mut seen = BTreeSet::new();
     for shard in state.image.shards.values() {
         for (replica, _) in &shard.replicas {
@@ -355,7 +356,10 @@ fn any_command() -> impl Strategy<Value = Command> {
         (0..8_u8, 0..20_u32, 1..60_u64).prop_map(|(id, at, by)| moving::arrive(id, at, by)),
         (0..8_u8, 0..5_u8).prop_map(|(id, count)| moving::replicate(id, count)),
         (1..7_u64).prop_map(|node| Command::RegisterNode(registration(node))),
-        (0..5_u8).prop_map(|class| Command::CreateShards { class, rule: RULE }),
+        (0..5_u8).prop_map(|replication_factor| Command::CreateShards {
+            replication_factor,
+            rule: RULE
+        }),
     ]
 }
 
@@ -363,7 +367,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     /// For any sequence of commands: the indexes are consistent, every partition is on a shard of
-    /// its class, the load is balanced, and replicas that apply the same commands are identical.
+    /// its factor, the load is balanced, and replicas that apply the same commands are identical.
     #[test]
     fn the_state_keeps_its_invariants(commands in prop::collection::vec(any_command(), 1..60)) {
         let mut state = formed(3);
@@ -394,8 +398,8 @@ fn check_invariants(image: &Image) {
             let moving = topic.moves.get(&partition.index);
             let last = moving.map_or(shard, |moving| moving.to);
             assert_eq!(
-                image.shards[&last].class, topic.replication,
-                "the partition ends up on a shard of its class"
+                image.shards[&last].replication_factor, topic.replication,
+                "the partition ends up on a shard of its factor"
             );
             assert_ne!(moving.map(|moving| moving.to), Some(shard));
             assert_eq!(image.shard_of(partition), Some(shard));
@@ -413,16 +417,16 @@ fn check_invariants(image: &Image) {
 #[test]
 fn coordinator_slices_are_spread_over_the_first_shards_and_stay_there() {
     let mut state = formed(3);
-    let first: BTreeSet<ShardId> = state.image.slices.iter().copied().collect();
-    assert_eq!(state.image.slices.len(), 16);
-    let default = state.image.shards_of_class(3).map(|(id, _)| id).collect::<BTreeSet<_>>();
+    let first: BTreeSet<ShardId> = state.image.coordinator_shards.iter().copied().collect();
+    assert_eq!(state.image.coordinator_shards.len(), 16);
+    let default = state.image.shards_with_factor(3).map(|(id, _)| id).collect::<BTreeSet<_>>();
     assert_eq!(first, default, "every shard has at least one slice");
-    let before = state.image.slices.clone();
+    let before = state.image.coordinator_shards.clone();
     let home = state.image.coordinator_shard("sms-service");
     run(&mut state, Command::RegisterNode(registration(4))).expect("register");
-    run(&mut state, Command::CreateShards { class: 3, rule: RULE }).expect("create");
+    run(&mut state, Command::CreateShards { replication_factor: 3, rule: RULE }).expect("create");
     assert!(state.image.shards.len() > default.len());
-    assert_eq!(state.image.slices, before);
+    assert_eq!(state.image.coordinator_shards, before);
     assert_eq!(state.image.coordinator_shard("sms-service"), home);
     assert!(Image::default().coordinator_shard("sms-service").is_none());
 }

@@ -323,7 +323,8 @@ impl Caller {
 
     /// The shards that host groups and transactions, on any node.
     pub fn coordinator_shards(&self) -> impl Iterator<Item = ShardId> {
-        let shards: BTreeSet<ShardId> = self.broker().image().slices.iter().copied().collect();
+        let shards: BTreeSet<ShardId> =
+            self.broker().image().coordinator_shards.iter().copied().collect();
         shards.into_iter()
     }
 

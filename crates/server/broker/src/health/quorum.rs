@@ -229,7 +229,7 @@ impl Broker {
         }
 
         let mut topics = BTreeSet::new();
-        let holds_groups = lost_shards.iter().any(|shard| image.slices.contains(shard));
+        let holds_groups = lost_shards.iter().any(|shard| image.coordinator_shards.contains(shard));
         if !holds_groups {
             let partitions = lost_shards.iter().flat_map(|shard| image.partitions_of(*shard));
             topics.extend(partitions.map(|(_, topic)| topic.name.clone()));

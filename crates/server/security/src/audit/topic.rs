@@ -132,7 +132,7 @@ pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
 /// Creates the topic, unless another node was faster.
 async fn create_topic(node: &Node, deadline: Deadline) -> Result<(), String> {
     let image = node.image();
-    if image.slices.is_empty() {
+    if image.coordinator_shards.is_empty() {
         return Err("the cluster has no shards yet".to_owned());
     }
 

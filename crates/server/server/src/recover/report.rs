@@ -154,7 +154,7 @@ pub(super) fn shards(
         reports.push(ShardReport {
             shard: *shard,
             partitions: partitions.collect(),
-            has_groups: image.slices.contains(shard),
+            has_groups: image.coordinator_shards.contains(shard),
             replicas: record.nodes(),
             held: surviving_replicas(disks, *shard)?,
             newest_on,

@@ -217,7 +217,7 @@ pub(super) fn forming() -> Vec<Command> {
         level: FormatLevel::FIRST,
     }];
     commands.extend([1, 2, 3].map(register));
-    commands.push(Command::CreateShards { class: 3, rule: Rule::LeastLoaded });
+    commands.push(Command::CreateShards { replication_factor: 3, rule: Rule::LeastLoaded });
     commands
 }
 
@@ -241,7 +241,7 @@ pub(super) fn later() -> Vec<Command> {
         Command::AlterTopic { name: name.clone(), set, reset: vec![ConfigKey::RetentionTime] },
         Command::AddPartitions { topic, total: 9, rule },
         register(4),
-        Command::CreateShards { class: 1, rule },
+        Command::CreateShards { replication_factor: 1, rule },
         Command::MovePartitions { topic, to: BTreeMap::from([(index(0), shard(2))]) },
         Command::FinishPartitionMove { topic, partition: index(0), by: MoveId::new(11) },
         Command::SetReplication { topic, replication: 1, rule },

@@ -205,11 +205,11 @@ impl BrokerSimEnv {
         image.cluster = ClusterId::from_bytes([1; 16]);
         image.shards_per_node = 1;
         image.nodes = nodes.iter().map(|node| (*node, node_record(*node))).collect();
-        let class = u8::try_from(nodes.len()).expect("the value is small");
+        let replication_factor = u8::try_from(nodes.len()).expect("the value is small");
         for (at, shard) in shards.iter().enumerate() {
             let mut members: Vec<_> = nodes.iter().map(|node| (replica_on(*node), *node)).collect();
             members.rotate_left(at % nodes.len());
-            image.insert_shard(*shard, ShardRecord::new(members, class));
+            image.insert_shard(*shard, ShardRecord::new(members, replication_factor));
         }
         let store = TopicPlan { name: "ledger", age_ms: None, bytes: None, segment_bytes: 6_000 };
         for (id, topic) in self.topics().chain(self.plan.has_store().then_some((STORE, &store))) {
@@ -220,7 +220,7 @@ impl BrokerSimEnv {
                 segment_ms: 2_000,
                 is_store: id == STORE,
                 compression: self.plan.has_compression().then_some(Codec::Lz4),
-                ..TopicConfig::for_replication(class)
+                ..TopicConfig::for_replication(replication_factor)
             };
             let partitions = shards.iter().cycle().copied();
             let count = usize::try_from(PARTITIONS).expect("the value is small");
@@ -229,7 +229,7 @@ impl BrokerSimEnv {
                 name: TopicName::new(topic.name).expect("the topic name is valid"),
                 partitions: partitions.take(count).collect(),
                 partitions_first: PARTITIONS,
-                replication: class,
+                replication: replication_factor,
                 config,
                 own: quipu_metadata::ConfigKey::all().collect(),
                 lacks_nodes: false,
@@ -242,7 +242,7 @@ impl BrokerSimEnv {
                 queues: BTreeMap::new(),
             }));
         }
-        image.slices = shards;
+        image.coordinator_shards = shards;
         image
     }
 }

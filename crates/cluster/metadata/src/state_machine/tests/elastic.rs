@@ -78,7 +78,7 @@ fn a_replica_that_moves_is_a_new_one_and_the_old_one_stays_until_the_shard_is_se
     settle(&mut state, &all).expect("settle");
     let settled = shard(&state);
     assert!(!settled.is_moving() && settled.replicas == moving.replicas, "{settled:?}");
-    assert!(settled.founding.is_empty(), "the Raft group is not initialized again");
+    assert!(settled.initial_replicas.is_empty(), "the Raft group is not initialized again");
     settle(&mut state, &all).expect("settling twice is harmless");
     assert_eq!(shard(&state), settled);
 }
@@ -172,8 +172,8 @@ fn positions_of_consumer_groups_keep_no_node_in_the_cluster() {
     run(&mut state, topic("pairs", 1, 4, Some(2))).expect("create");
     let leave = Command::SetNodeState { node: node(3), state: NodeState::Decommissioning };
     run(&mut state, leave).expect("no topic needs three nodes");
-    let groups = &state.image.shards[&state.image.slices[0]];
-    assert_eq!((groups.class, groups.leaving.len()), (2, 1));
+    let groups = &state.image.shards[&state.image.coordinator_shards[0]];
+    assert_eq!((groups.replication_factor, groups.leaving.len()), (2, 1));
     assert!(!groups.nodes().contains(&node(3)));
 }
 
@@ -210,12 +210,12 @@ fn shrinking_a_cluster_lowers_the_replication_of_its_topics() {
         let busy: Vec<ShardId> =
             state.image.shards.keys().copied().filter(|it| !state.image.is_idle(*it)).collect();
         assert!(
-            busy.contains(&state.image.slices[0]),
+            busy.contains(&state.image.coordinator_shards[0]),
             "a shard that hosts consumer groups is not idle"
         );
         for id in busy {
             let record = state.image.shards[&id].clone();
-            assert!(record.class == left && record.leaving.len() == 1, "{record:?}");
+            assert!(record.replication_factor == left && record.leaving.len() == 1, "{record:?}");
             let has_majority = record.has_majority_on(|at| at != node(leaves));
             assert_eq!(
                 has_majority,
@@ -265,7 +265,7 @@ fn shards_are_made_while_a_node_leaves() {
         run(&mut state, topic("pairs", replication, 3, Some(replication))).expect("create");
         run(&mut state, Command::DeleteTopic { name: name("pairs"), id: None }).expect("delete");
     }
-    let shards = state.image.shards_of_class(2);
+    let shards = state.image.shards_with_factor(2);
     assert!(shards.flat_map(|(_, shard)| shard.nodes()).all(|at| at != node(4)));
 }
 
@@ -273,7 +273,7 @@ fn shards_are_made_while_a_node_leaves() {
 fn only_a_shard_that_holds_nothing_can_be_removed() {
     let mut state = four();
     run(&mut state, topic("pairs", 1, 1, Some(4))).expect("create");
-    let (shard, _) = state.image.shards_of_class(4).next().expect("a shard was created");
+    let (shard, _) = state.image.shards_with_factor(4).next().expect("a shard was created");
     let remove = |shard| Command::RemoveShard { shard };
     let held = state
         .image
@@ -281,7 +281,7 @@ fn only_a_shard_that_holds_nothing_can_be_removed() {
     let refused =
         run(&mut state, remove(held.expect("placed"))).expect_err("the shard hosts a partition");
     assert!(matches!(refused, Refusal::InvalidPlacement { .. }), "{refused}");
-    let groups = state.image.slices[0];
+    let groups = state.image.coordinator_shards[0];
     run(&mut state, remove(groups)).expect_err("the shard hosts consumer groups");
     let leave = Command::SetNodeState { node: node(4), state: NodeState::Decommissioning };
     run(&mut state, leave.clone()).expect_err("four replicas need four nodes");
@@ -298,7 +298,7 @@ fn only_a_shard_that_holds_nothing_can_be_removed() {
 fn the_shard_of_consumer_groups_grows_with_the_cluster() {
     let mut state = formed(1);
     run(&mut state, topic("early", 1, 1, Some(1))).expect("create");
-    let groups = state.image.slices[0];
+    let groups = state.image.coordinator_shards[0];
     for id in 2..=3 {
         run(&mut state, Command::RegisterNode(registration(id))).expect("register");
     }
@@ -310,7 +310,10 @@ fn the_shard_of_consumer_groups_grows_with_the_cluster() {
         .expect_err("the shard may grow only to the default of three replicas");
     run(&mut state, to(&[1, 2, 3])).expect("more replicas");
     let record = state.image.shards[&groups].clone();
-    assert!(record.is_moving() && record.leaving.is_empty() && record.class == 3, "{record:?}");
+    assert!(
+        record.is_moving() && record.leaving.is_empty() && record.replication_factor == 3,
+        "{record:?}"
+    );
     let replicas = record.replicas.iter().map(|(id, _)| *id).collect();
     let settled = settlement(&state, groups, replicas);
     run(&mut state, settled).expect("settle");

@@ -98,7 +98,7 @@ fn replicas_are_changed_by_moving_to_shards_that_have_as_many() {
         "the defaults follow the replication factor"
     );
     for (partition, moving) in fewer.moving() {
-        assert_eq!(state.image.shards[&moving.to].class, 1, "{partition}");
+        assert_eq!(state.image.shards[&moving.to].replication_factor, 1, "{partition}");
         run(&mut state, arrive(1, partition.index.get(), moving.id.get())).expect("arrive");
     }
     check_invariants(&state.image);

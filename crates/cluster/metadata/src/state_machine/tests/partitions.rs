@@ -45,7 +45,8 @@ fn nodes_that_joined_since_get_new_partitions_first() {
     run(&mut state, topic("fees", 1, 24, None)).expect("create");
     let old: BTreeSet<ShardId> = state.image.shards.keys().copied().collect();
     run(&mut state, Command::RegisterNode(registration(4))).expect("register");
-    run(&mut state, Command::CreateShards { class: 3, rule: RULE }).expect("create shards");
+    run(&mut state, Command::CreateShards { replication_factor: 3, rule: RULE })
+        .expect("create shards");
     run(&mut state, add(1, 28)).expect("add");
     let added = &partitions(&state, "fees")[24..];
     assert!(added.iter().all(|shard| !old.contains(shard)), "{added:?}");

@@ -54,7 +54,7 @@ fn every_replica_of_the_node_gets_an_id_above_its_own_new_one() {
         assert_eq!(record.nodes(), known.nodes(), "the new replica has the same position");
         assert_eq!(record.leaving, [(old, node(2))]);
         assert_eq!(record.lost().collect::<Vec<_>>(), [(old, node(2))]);
-        assert!(record.founding.is_empty(), "the Raft group is not initialized again");
+        assert!(record.initial_replicas.is_empty(), "the Raft group is not initialized again");
     }
     settle(&mut state);
     assert!(state.image.shards.values().all(|record| record.lost().next().is_none()));
@@ -111,12 +111,12 @@ fn two_of_three_replicas_are_never_rebuilt_concurrently() {
 
 #[test]
 fn a_rebuild_is_refused_if_the_other_replicas_are_no_majority() {
-    for class in [1, 2] {
+    for factor in [1, 2] {
         let mut state = formed(3);
-        run(&mut state, topic("scratch", 7, 3, Some(class))).expect("create");
+        run(&mut state, topic("scratch", 7, 3, Some(factor))).expect("create");
         let refused = rebuild(&mut state, 1, 4).expect_err("the other replicas are not a majority");
         assert!(
-            matches!(refused, Refusal::TooFewReplicas { replicas, .. } if replicas == class),
+            matches!(refused, Refusal::TooFewReplicas { replicas, .. } if replicas == factor),
             "{refused}"
         );
     }

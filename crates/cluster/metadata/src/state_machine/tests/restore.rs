@@ -58,7 +58,9 @@ fn replication_follows_the_number_of_nodes_unless_it_was_chosen_lower() {
         run(&mut state, fees_of(&with_fees(from, chosen), "a", true)).expect("restore");
         let topic = state.image.topic_by_id(&NEW).expect("exists");
         assert_eq!((topic.replication, topic.lacks_nodes), (expected, into == 1));
-        assert!(topic.partitions.iter().all(|it| state.image.shards[it].class == expected));
+        assert!(
+            topic.partitions.iter().all(|it| state.image.shards[it].replication_factor == expected)
+        );
     }
 }
 

@@ -228,7 +228,7 @@ impl Process {
         }
         let own = (hosted.group.replica(), self.life.node());
         let record = self.cluster_env.replicas.record(hosted.group.shard());
-        let is_later = record.is_some_and(|record| !record.founding.contains(&own));
+        let is_later = record.is_some_and(|record| !record.initial_replicas.contains(&own));
         if self.cluster_env.context.has(Plant::FreshReplicaForms) && is_later {
             // This fails if the replica already has a log.
             let _ = hosted.group.initialize(vec![own]).await;
