@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_cli::output;
@@ -129,7 +130,9 @@ fn incomplete(path: &Path, expected: Progress, held: Option<Range<Offset>>) -> F
 fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
     let lock = dir.join("LOCK");
     // Without a lock file no process holds the lock, and the check must not create the file.
-    if !disk.exists(&lock) {
+    let has_lock_file =
+        disk.exists(&lock).with_context(|| format!("cannot look up {}", lock.display()))?;
+    if !has_lock_file {
         return Ok(());
     }
     match disk.lock(&lock) {
@@ -163,7 +166,8 @@ fn check_quarantine(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) {
 }
 
 fn check_journal(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) {
-    if !disk.exists(dir) {
+    // If the lookup fails, the inspection reports the error.
+    if matches!(disk.exists(dir), Ok(false)) {
         return;
     }
     let place = Place::Path(dir.to_owned());

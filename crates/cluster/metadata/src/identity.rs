@@ -308,9 +308,13 @@ fn refuse_orphans(disk: &dyn Disk, dir: &Path) -> Result<(), IdentityError> {
     Ok(())
 }
 
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, IdentityError> {
+    disk.exists(path).map_err(|error| IdentityError::Io { path: path.to_owned(), error })
+}
+
 /// Whether a directory is missing or contains no node data.
 fn is_empty(disk: &dyn Disk, path: &Path) -> Result<bool, IdentityError> {
-    if !disk.exists(path) {
+    if !exists(disk, path)? {
         return Ok(true);
     }
     let entries =

@@ -31,7 +31,7 @@ pub(crate) fn stage_dir(root: &Path, shard: ShardId, number: u64) -> PathBuf {
 
 /// Removes partially received snapshots that a crash left behind.
 pub(crate) fn clear_stages(disk: &dyn Disk, root: &Path, shard: ShardId) -> io::Result<()> {
-    if !disk.exists(root) {
+    if !disk.exists(root)? {
         return Ok(());
     }
 

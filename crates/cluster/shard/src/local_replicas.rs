@@ -187,7 +187,7 @@ impl LocalReplicas {
         for (partition, generation) in dirs {
             let parent = generation_root(root, shard, *generation);
             let dir = parent.join(partition.to_string());
-            if disk.exists(&dir) {
+            if disk.exists(&dir)? {
                 disk.remove_dir_all(&dir)?;
             }
             parents.insert(parent);
@@ -196,8 +196,10 @@ impl LocalReplicas {
         // Also flush the parents of directories that were already deleted, because an earlier
         // attempt may have crashed between the deletion and the flush.
         parents.insert(self.snapshot_dir.clone());
-        for parent in parents.into_iter().filter(|parent| disk.exists(parent)) {
-            disk.sync_dir(&parent)?;
+        for parent in parents {
+            if disk.exists(&parent)? {
+                disk.sync_dir(&parent)?;
+            }
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ impl SavedClock {
     /// Saves the time without flushing it. After a power cut the file may have an older time, which
     /// works equally well.
     fn write(&self, time: TimestampMs) -> io::Result<()> {
-        let exists = self.disk.exists(&self.path);
+        let exists = self.disk.exists(&self.path)?;
         let mode = if exists { OpenMode::ReadWrite } else { OpenMode::CreateNew };
         let digits = format!("{:0DIGITS$}", time.get().max(0));
         self.disk.open(&self.path, mode)?.write_all_at(digits.as_bytes(), 0)

@@ -13,7 +13,7 @@ use crate::{Disk, OpenMode};
 /// After any failure, the file has either its old or its new content, never a mixture.
 pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary_name(path);
-    if disk.exists(&temporary) {
+    if disk.exists(&temporary)? {
         disk.remove_file(&temporary)?;
     }
 

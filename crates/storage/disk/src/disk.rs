@@ -66,9 +66,11 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any operating system error. A failure must not be retried.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Whether a file or directory with this name exists. It is also false if the lookup fails.
-    /// Where that must not count as absence, open the file and check for `NotFound` instead.
-    fn exists(&self, path: &Path) -> bool;
+    /// Whether a file or directory with this name exists.
+    ///
+    /// # Errors
+    /// Any operating system error that leaves the answer unknown.
+    fn exists(&self, path: &Path) -> io::Result<bool>;
 
     /// A file's modification time by the machine's clock, or `None` if it is unknown.
     fn modified(&self, path: &Path) -> Option<SystemTime> {

@@ -224,8 +224,8 @@ impl Disk for FaultyDisk {
         }
     }
 
-    fn exists(&self, path: &Path) -> bool {
-        self.state().names.contains(path)
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        Ok(self.state().names.contains(path))
     }
 
     fn free_space(&self, _path: &Path) -> io::Result<Space> {

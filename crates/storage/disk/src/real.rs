@@ -126,8 +126,12 @@ impl Disk for RealDisk {
         File::open(path)?.sync_all()
     }
 
-    fn exists(&self, path: &Path) -> bool {
-        path.exists()
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        match path.try_exists() {
+            // Nothing exists below a file.
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(false),
+            result => result,
+        }
     }
 
     fn modified(&self, path: &Path) -> Option<SystemTime> {
@@ -374,7 +378,21 @@ mod tests {
         assert_eq!(listed, [DirEntry { name: "z".to_owned(), is_dir: false, bytes: 5 }]);
         assert!(disk.free_space(&deep).expect("space").free > 0);
         disk.remove_dir_all(&dir.path().join("a")).expect("remove");
-        assert!(!disk.exists(&deep));
+        assert!(!disk.exists(&deep).unwrap());
+    }
+
+    #[test]
+    fn a_failed_lookup_does_not_count_as_absence() {
+        let dir = scratch();
+        let disk = real();
+        let file = dir.path().join("file");
+        fs::write(&file, "").unwrap();
+        assert!(disk.exists(&file).unwrap());
+        assert!(!disk.exists(&file.join("below")).unwrap());
+
+        let cycle = dir.path().join("cycle");
+        std::os::unix::fs::symlink(&cycle, &cycle).unwrap();
+        assert!(disk.exists(&cycle).is_err());
     }
 
     #[test]

@@ -396,7 +396,7 @@ impl Preparer {
 
     fn create(&self, path: &Path, blocks: Blocks) -> io::Result<Arc<dyn DiskFile>> {
         let temporary = path.with_extension("new");
-        if self.disk.exists(&temporary) {
+        if self.disk.exists(&temporary)? {
             self.disk.remove_file(&temporary)?;
         }
 

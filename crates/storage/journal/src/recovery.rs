@@ -191,6 +191,10 @@ impl JournalDir<'_> {
         Ok(ids)
     }
 
+    fn exists(&self, path: &Path) -> Result<bool, OpenError> {
+        self.disk.exists(path).map_err(|error| io_error("look up", path, error))
+    }
+
     fn load(&self, id: JournalFileId) -> Result<Vec<u8>, OpenError> {
         load(self.disk, &self.path(id)).map_err(|error| io_error("read", &self.path(id), error))
     }
@@ -223,11 +227,11 @@ impl JournalDir<'_> {
     /// found (`reached`). That means journal data was lost.
     fn lost_newest(&self, reached: Option<Witness>) -> Result<Option<Witness>, OpenError> {
         let path = self.dir.join(witness::FILE_NAME);
-        let stored = match load(self.disk, &path) {
-            Ok(stored) => stored,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error("read", &path, error)),
-        };
+        if !self.exists(&path)? {
+            return Ok(None);
+        }
+
+        let stored = load(self.disk, &path).map_err(|error| io_error("read", &path, error))?;
         let witness = Witness::decode(&stored);
         if reached.is_some_and(|reached| reached >= witness) {
             return Ok(None);
@@ -269,7 +273,7 @@ impl JournalDir<'_> {
 
         for (id, file) in &needed.ledger.files {
             let Some(end) = file.end else { continue };
-            if !self.disk.exists(&self.path(*id)) {
+            if !self.exists(&self.path(*id))? {
                 // The file has been recycled. Either a later purge covers its entries, or
                 // `build_indexes` reports them as missing.
                 continue;

@@ -58,7 +58,7 @@ impl Witness {
     pub(crate) fn write(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         quipu_failpoint::hit("journal.witness.before");
         let path = dir.join(FILE_NAME);
-        let is_new = !disk.exists(&path);
+        let is_new = !disk.exists(&path)?;
         let mode = if is_new { OpenMode::CreateNew } else { OpenMode::ReadWrite };
         let file = disk.open(&path, mode)?;
 

@@ -85,7 +85,12 @@ impl Engine {
     }
 
     pub(crate) fn destroy(dir: &Path) -> Result<(), KvError> {
-        if !dir.exists() {
+        let exists = dir.try_exists().map_err(|error| KvError::Io {
+            operation: Operation::Delete,
+            dir: dir.to_owned(),
+            reason: error.to_string(),
+        })?;
+        if !exists {
             return Ok(());
         }
         DB::destroy(&options(), dir).map_err(|error| KvError::new(Operation::Delete, dir, &error))

@@ -10,7 +10,7 @@ use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 
 use crate::compaction::each_batch;
 use crate::error::{Defect, FileFailure, ReadError};
-use crate::file_name::{self, Kind};
+use crate::file_name::{self, Kind, exists};
 use crate::prefix::finish_pending_replacement;
 use crate::reader::SegmentReader;
 use crate::rewrite::Rewrite;
@@ -137,7 +137,7 @@ impl Eraser {
         let view = self.log.view();
         let dir = &self.log.shared().dir;
         let disk = view.active.file.disk();
-        if !disk.exists(dir) {
+        if !exists(disk, dir)? {
             return Ok(true);
         }
 

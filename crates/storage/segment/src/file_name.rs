@@ -3,7 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use quipu_disk::Disk;
 use quipu_types::Offset;
+
+use crate::error::FileFailure;
 
 const DIGITS: usize = 20;
 
@@ -68,6 +71,11 @@ pub(crate) fn parse(name: &str) -> Option<(Offset, Kind)> {
     }
     let kind = Kind::ALL.into_iter().find(|kind| kind.extension() == extension)?;
     digits.parse().ok().map(|base| (Offset::new(base), kind))
+}
+
+/// Whether a file or directory with this name exists.
+pub(crate) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, FileFailure> {
+    disk.exists(path).map_err(|error| FileFailure::new("look up", path, error))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use quipu_disk::{Disk, OpenMode};
 use quipu_types::Offset;
 
 use crate::error::FileFailure;
-use crate::file_name::{self, Kind, sibling};
+use crate::file_name::{self, Kind, exists, sibling};
 use crate::reader::SegmentReader;
 use crate::sealed::Sealed;
 
@@ -77,7 +77,7 @@ impl SegmentReader {
         let complete_dir = handover_dir(dir, until);
         let staging_dir = dir.join(format!("{DIR_PREFIX}{STAGING_SUFFIX}"));
 
-        if disk.exists(&complete_dir) {
+        if exists(disk, &complete_dir)? {
             // The directory exists already, but the process that created it may have been killed
             // before it flushed the directory entry.
             return Ok(flush_dir(disk, dir)?);
@@ -94,7 +94,7 @@ impl SegmentReader {
         }
 
         let fail = |operation, error| FileFailure::new(operation, &staging_dir, error);
-        if disk.exists(&staging_dir) {
+        if exists(disk, &staging_dir)? {
             disk.remove_dir_all(&staging_dir).map_err(|error| fail("remove", error))?;
         }
         disk.create_dir_all(&staging_dir).map_err(|error| fail("make", error))?;

@@ -129,7 +129,7 @@ impl SegmentReader {
 /// Whether compaction never removed anything from a segment. A removed record would have left a
 /// gap.
 fn is_untouched(sealed: &Sealed) -> Result<bool, ReadError> {
-    if sealed.has_compaction_marker() {
+    if sealed.has_compaction_marker()? {
         return Ok(false);
     }
 

@@ -13,7 +13,7 @@ use quipu_types::Offset;
 use crate::active::Active;
 use crate::config::Config;
 use crate::error::{FileFailure, OpenError, ScanError};
-use crate::file_name::{self, Kind};
+use crate::file_name::{self, Kind, exists};
 use crate::handover::{self, HandoverDirState};
 use crate::index_file::{self, Summary};
 use crate::log::{DirState, LogEnd};
@@ -92,7 +92,7 @@ pub(crate) fn recover(
     log_start: Offset,
     end: LogEnd,
 ) -> Result<Recovered, OpenError> {
-    if disk.exists(dir) {
+    if exists(&**disk, dir)? {
         prefix::resume(&**disk, dir)?;
     }
 
@@ -130,14 +130,14 @@ pub(crate) fn recover(
     let is_dir_dirty = has_placeholders || !plan.remove.is_empty();
     let view = View::new(sealed, Arc::new(active));
     // An existing directory may have been created by a process that was killed before flushing it.
-    let dir_state = if disk.exists(dir) { DirState::Unflushed } else { DirState::Missing };
+    let dir_state = if exists(&**disk, dir)? { DirState::Unflushed } else { DirState::Missing };
     Ok(Recovered { view, dir_state, is_dir_dirty, handover_dirs: listing.handover_dirs, damaged })
 }
 
 impl Listing {
     fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, FileFailure> {
         let mut listing = Self::default();
-        if !disk.exists(dir) {
+        if !exists(disk, dir)? {
             return Ok(listing);
         }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quipu_types::{Offset, TimestampMs};
 
 use crate::error::{Corruption, Defect, FileFailure, ScanError};
-use crate::file_name::{Kind, sibling};
+use crate::file_name::{Kind, exists, sibling};
 use crate::index::SparseIndex;
 use crate::index_file::{self, Summary};
 use crate::metrics;
@@ -36,8 +36,8 @@ impl Sealed {
         (self.base..self.next).contains(&offset)
     }
 
-    pub(crate) fn has_compaction_marker(&self) -> bool {
-        self.file.disk().exists(&sibling(self.file.path(), Kind::CompactionMarker))
+    pub(crate) fn has_compaction_marker(&self) -> Result<bool, FileFailure> {
+        exists(self.file.disk(), &sibling(self.file.path(), Kind::CompactionMarker))
     }
 
     /// The file, open for reading, and its index.

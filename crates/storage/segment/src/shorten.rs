@@ -68,7 +68,7 @@ impl SegmentReader {
         let later_bytes = later_sealed_bytes + view.active.read().bytes;
         let excess_bytes = first.bytes - retained_bytes.saturating_sub(later_bytes);
         let freed_bytes_min = freed_bytes_min.max(first.bytes / 2);
-        if excess_bytes < freed_bytes_min || first.has_compaction_marker() {
+        if excess_bytes < freed_bytes_min || first.has_compaction_marker()? {
             return Ok(None);
         }
 
@@ -102,7 +102,7 @@ impl SegmentReader {
         if !has_trimmed_prefix
             || first.next > self.durable_sealed_end()
             || self.is_held()
-            || first.has_compaction_marker()
+            || first.has_compaction_marker()?
         {
             return Ok(0);
         }

@@ -183,7 +183,7 @@ impl Disk for SimDisk {
         self.witness.seen(format_args!("flush directory"), path, flushed)
     }
 
-    fn exists(&self, path: &Path) -> bool {
+    fn exists(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(path)
     }
 

@@ -116,7 +116,7 @@ impl Disk for GatedDisk {
         self.disk.sync_dir(path)
     }
 
-    fn exists(&self, path: &Path) -> bool {
+    fn exists(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(path)
     }
 

@@ -80,7 +80,7 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path, file: &VersionFile) -> Result<(
 fn write(disk: &dyn Disk, dir: &Path, bytes: &[u8]) -> io::Result<()> {
     disk.create_dir_all(dir)?;
     let path = dir.join(OWNER_FILE);
-    let mode = if disk.exists(&path) { OpenMode::ReadWrite } else { OpenMode::CreateNew };
+    let mode = if disk.exists(&path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew };
     let file = disk.open(&path, mode)?;
     file.write_all_at(bytes, 0)?;
     file.sync_all()?;
@@ -90,7 +90,7 @@ fn write(disk: &dyn Disk, dir: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Returns the id and the incarnation of the directory that last used the subdirectory.
 /// Returns `None` if the file is missing or invalid, as it may be after a crash during the write.
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> {
-    if !disk.exists(path) {
+    if !disk.exists(path)? {
         return Ok(None);
     }
 

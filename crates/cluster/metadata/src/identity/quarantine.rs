@@ -23,7 +23,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::file::VersionFile;
-use super::{CONTENTS, Identity, IdentityError, JOURNAL, QUARANTINE, VERSION_FILE, stays_on_disk};
+use super::{
+    CONTENTS, Identity, IdentityError, JOURNAL, QUARANTINE, VERSION_FILE, exists, stays_on_disk,
+};
 use crate::metrics;
 
 /// The file that records why a quarantine folder was created.
@@ -143,7 +145,7 @@ impl Identity {
     fn delete_folder(&self, parent: &Path, folder: &str) -> Result<(), IdentityError> {
         let disk = &*self.inner.disk;
         let path = parent.join(folder);
-        if !disk.exists(&path) {
+        if !exists(disk, &path)? {
             return Ok(());
         }
         disk.remove_dir_all(&path).map_err(|error| io_error(&path, error))?;
@@ -171,7 +173,7 @@ impl Identity {
             }
             // If the name exists in both places, the old directory was already moved, and the one
             // in the data directory is new.
-            if disk.exists(&target.join(&entry.name)) {
+            if exists(disk, &target.join(&entry.name))? {
                 continue;
             }
             self.move_dir(entry, &folder)?;
@@ -198,8 +200,8 @@ impl Identity {
             _ => io_error(&source, io::Error::other("its disk is missing: mount it")),
         };
 
-        if disk.exists(&note_file) {
-            return if disk.exists(&target_on_own_disk) { Ok(()) } else { Err(disk_missing()) };
+        if exists(disk, &note_file)? {
+            return if exists(disk, &target_on_own_disk)? { Ok(()) } else { Err(disk_missing()) };
         }
         if name == JOURNAL
             && disk.read_dir(&source).map_err(|error| io_error(&source, error))?.is_empty()
@@ -279,7 +281,7 @@ fn empty_mount_point(
 }
 
 fn bytes_below(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
-    if !disk.exists(dir) {
+    if !disk.exists(dir)? {
         return Ok(0);
     }
     let mut bytes = 0;
@@ -401,7 +403,7 @@ mod tests {
             let identity = rejoin(&disk).unwrap();
             assert!(identity.node() == NodeId::UNASSIGNED && identity.directory() != old);
             assert!(MOVED.iter().all(|name| place(&disk, name, "renewed") == aside), "seed {seed}");
-            assert!(!disk.exists(&aside.join("journal/earlier")), "seed {seed}");
+            assert!(!disk.exists(&aside.join("journal/earlier")).unwrap(), "seed {seed}");
         }
     }
 
@@ -464,7 +466,7 @@ mod tests {
         assert!(refused());
         put(&disk, &format!("{JOURNAL}/{QUARANTINE}/aside/1.journal"), "old");
         assert_eq!(identity.move_aside().unwrap(), Some("aside".to_owned()));
-        assert!(disk.exists(&journal.join(QUARANTINE)), "a mount point cannot be renamed");
+        assert!(disk.exists(&journal.join(QUARANTINE)).unwrap(), "a mount point cannot be renamed");
     }
 
     /// The test uses symbolic links instead of mount points, because mounting needs privileges.
@@ -514,7 +516,10 @@ mod tests {
         assert_eq!(identity.replica(), newer);
         let second = Path::new(DIR).join(QUARANTINE).join("second");
         assert_eq!(get(&disk, &second.join("journal/new")), Some("new journal".to_owned()));
-        assert!(disk.exists(&Path::new(DIR).join(QUARANTINE).join("start-2/journal/deep/file")));
+        assert!(
+            disk.exists(&Path::new(DIR).join(QUARANTINE).join("start-2/journal/deep/file"))
+                .unwrap()
+        );
     }
 
     #[test]

@@ -12,7 +12,9 @@ use parking_lot::Mutex;
 use quipu_disk::{Disk, write_atomic};
 use quipu_types::ClusterId;
 
-use super::{Founder, Identity, IdentityError, Inner, QUARANTINE, VERSION_FILE, file, lock};
+use super::{
+    Founder, Identity, IdentityError, Inner, QUARANTINE, VERSION_FILE, exists, file, lock,
+};
 
 impl Identity {
     /// Locks the directory of a stopped member without recording a start. `without_journal` allows
@@ -28,7 +30,7 @@ impl Identity {
     ) -> Result<Self, IdentityError> {
         let not_a_data_directory = || IdentityError::NotADataDirectory { dir: dir.to_owned() };
         let path = dir.join(VERSION_FILE);
-        if !disk.exists(&path) {
+        if !exists(&*disk, &path)? {
             return Err(not_a_data_directory());
         }
 

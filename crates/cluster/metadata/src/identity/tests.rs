@@ -105,7 +105,7 @@ fn foreign_tables_and_foreign_or_old_partitions_are_refused() {
         ("partitions", &own, false),
     ] {
         let path = Path::new(DIR).join(name).join(OWNER_FILE);
-        assert!(ours.exists(&path));
+        assert!(ours.exists(&path).unwrap());
         write_atomic(&ours, &path, bytes).unwrap();
         let named = open_as(&ours, 1).err().map(|error| error.to_string().contains(name));
         assert_eq!(named, is_refused.then_some(true), "{name}");

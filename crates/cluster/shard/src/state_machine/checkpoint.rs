@@ -213,7 +213,8 @@ impl Removal {
             let parent = generation_root(&self.root, self.shard, generation);
             let dir = parent.join(partition.to_string());
             let removed_dirs = parents.entry(parent).or_insert_with(Vec::new);
-            if self.disk.exists(&dir) {
+            // If the lookup fails, the directory may still exist.
+            if self.disk.exists(&dir).unwrap_or(true) {
                 quipu_failpoint::hit("shard.garbage.remove.before");
                 let removed = self.disk.remove_dir_all(&dir);
                 quipu_failpoint::hit("shard.garbage.remove.after");
@@ -231,7 +232,7 @@ impl Removal {
             // removal must be durable before that checkpoint is written.
             // A parent that does not exist has nothing to flush.
             if let Err(error) = self.disk.sync_dir(&parent)
-                && self.disk.exists(&parent)
+                && self.disk.exists(&parent).unwrap_or(true)
             {
                 tracing::warn!(dir = %parent.display(), %error, "cannot flush the removal");
                 continue;

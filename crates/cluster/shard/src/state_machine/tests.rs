@@ -930,7 +930,7 @@ impl Witness {
     fn note(&self, path: &Path) {
         let kv = self.kv.lock();
         let is_partition = path.components().any(|part| part.as_os_str() == "partitions");
-        let is_there = is_partition && self.disk.exists(path);
+        let is_there = is_partition && self.disk.exists(path).unwrap();
         let Some(kv) = kv.as_ref().filter(|_| is_there) else { return };
         let row = kv.get(&Key::ShardCheckpoint(SHARD)).unwrap().unwrap();
         let applied = ShardRow::decode(&row).unwrap().applied.unwrap();
@@ -977,7 +977,7 @@ impl Disk for Witness {
         self.disk.sync_dir(path)
     }
 
-    fn exists(&self, path: &Path) -> bool {
+    fn exists(&self, path: &Path) -> io::Result<bool> {
         self.disk.exists(path)
     }
 

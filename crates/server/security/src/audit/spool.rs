@@ -340,7 +340,7 @@ fn push_lines(text: &mut String, chain: &mut Chain, record: Record) {
 }
 
 fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-    disk.open(path, if disk.exists(path) { OpenMode::ReadWrite } else { OpenMode::CreateNew })
+    disk.open(path, if disk.exists(path)? { OpenMode::ReadWrite } else { OpenMode::CreateNew })
 }
 
 fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {

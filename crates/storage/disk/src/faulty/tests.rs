@@ -47,7 +47,7 @@ fn a_name_that_was_not_flushed_may_vanish() {
         let file = disk.open(Path::new("/d/f"), OpenMode::CreateNew).expect("create");
         file.write_all_at(b"x", 0).expect("write");
         file.sync_all().expect("flush");
-        kept += usize::from(disk.power_cut().exists(Path::new("/d/f")));
+        kept += usize::from(disk.power_cut().exists(Path::new("/d/f")).unwrap());
     }
     assert!((20..180).contains(&kept), "{kept} of 200 kept");
 }
@@ -102,7 +102,7 @@ fn nothing_works_once_the_power_is_gone() {
     assert!(file.sync_data().is_err() && disk.is_dead());
     assert!(file.write_all_at(b"b", 0).is_err());
     assert!(disk.open(Path::new("/d/f"), OpenMode::Read).is_err());
-    assert!(disk.power_cut().exists(Path::new("/d/f")));
+    assert!(disk.power_cut().exists(Path::new("/d/f")).unwrap());
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_renamed_folder_takes_its_files_along() {
     disk.sync_dir(Path::new("/")).expect("flush root");
     let survivor = disk.power_cut();
     assert_eq!(content(&survivor, "/e/f"), b"x");
-    assert!(!survivor.exists(Path::new("/d")));
+    assert!(!survivor.exists(Path::new("/d")).unwrap());
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_file_stays_as_long_as_one_of_its_names() {
         assert_eq!(again.kind(), io::ErrorKind::AlreadyExists);
         let cut = disk.power_cut();
         assert_eq!(content(&cut, "/d/f"), b"bytes");
-        if cut.exists(Path::new("/d/second")) {
+        if cut.exists(Path::new("/d/second")).unwrap() {
             both += 1
         } else {
             first += 1

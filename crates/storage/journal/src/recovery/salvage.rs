@@ -89,7 +89,7 @@ pub(crate) fn salvage(
 ) -> Result<Salvage, OpenError> {
     let journal_dir = JournalDir { disk, dir, is_read_only: true };
     // The whole directory may be lost.
-    let ids = if disk.exists(dir) { journal_dir.list()? } else { Vec::new() };
+    let ids = if journal_dir.exists(dir)? { journal_dir.list()? } else { Vec::new() };
 
     let mut scan = SalvageScan::default();
     scan.replay.has_gaps = true;
@@ -249,7 +249,7 @@ impl SalvagedJournal {
         let id = self.next;
         let path = self.dir.join(id.file_name());
         let unfinished = path.with_extension("new");
-        if self.disk.exists(&unfinished) {
+        if self.disk.exists(&unfinished)? {
             self.disk.remove_file(&unfinished)?;
         }
 

@@ -79,7 +79,7 @@ fn a_new_partition_costs_nothing_on_disk() {
     partition.checkpoint().unwrap();
     partition.checkpoint_is_durable();
     assert_eq!(partition.handle().size_bytes(), 0);
-    assert_eq!((disk.mutations(), disk.exists(Path::new("/partitions"))), (0, false));
+    assert_eq!((disk.mutations(), disk.exists(Path::new("/partitions")).unwrap()), (0, false));
 }
 
 #[test]

@@ -20,7 +20,7 @@ use quipu_disk::{Disk, OpenMode, write_atomic};
 use quipu_types::Offset;
 
 use crate::error::{FileFailure, ScanError};
-use crate::file_name::{self, Kind, sibling};
+use crate::file_name::{self, Kind, exists, sibling};
 use crate::index_file::{self, remove_if_exists};
 use crate::reader::SegmentReader;
 use crate::sealed::Sealed;
@@ -161,7 +161,8 @@ pub(crate) fn pending_merge(
     dir: &Path,
 ) -> Result<Option<Range<Offset>>, FileFailure> {
     let Some(marker) = read_marker(disk, dir)? else { return Ok(None) };
-    if marker.mode == Mode::Merge && disk.exists(&file_name::path(dir, marker.from, Kind::Copied)) {
+    if marker.mode == Mode::Merge && exists(disk, &file_name::path(dir, marker.from, Kind::Copied))?
+    {
         return Ok(Some(marker.from..marker.until));
     }
     Ok(None)

@@ -23,7 +23,7 @@ fn an_empty_log_costs_no_file_and_no_folder() {
     let mut log = open(&disk, &Config::default(), 0, LogEnd::default());
     assert_eq!(log.flush().unwrap(), LogEnd::default());
     assert!(log.reader().read(Offset::ZERO, Offset::ZERO, 100).unwrap().is_empty());
-    assert_eq!((disk.mutations(), disk.exists(Path::new("/partitions"))), (0, false));
+    assert_eq!((disk.mutations(), disk.exists(Path::new("/partitions")).unwrap()), (0, false));
     drop(log);
     assert_eq!(disk.mutations(), 0);
 }

@@ -202,7 +202,7 @@ fn run(seed: u64) {
         let view = world.log.reader().view();
         let is_clean = view.sealed.iter().all(|sealed| {
             let path = sealed.file.path().with_extension("cleaned");
-            world.disk.exists(&path)
+            world.disk.exists(&path).unwrap()
         });
         if done == world.report && is_clean {
             break;

@@ -80,7 +80,7 @@ fn segments_discarded_by_a_reset_are_kept_for_the_checkpoint_in_progress() {
     log.flush().unwrap();
     log.trim(Offset::new(40)).unwrap();
     assert!(
-        !disk.exists(&log_path(0)) && !disk.exists(&log_path(12)),
+        !disk.exists(&log_path(0)).unwrap() && !disk.exists(&log_path(12)).unwrap(),
         "the discarded segments are no longer needed"
     );
 }

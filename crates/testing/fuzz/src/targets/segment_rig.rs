@@ -74,7 +74,7 @@ pub(super) fn append(
 impl Written {
     /// Replaces the contents of a file, or removes it.
     pub(super) fn replace(&self, path: &Path, bytes: Option<&[u8]>) {
-        if self.disk.exists(path) {
+        if self.disk.exists(path).expect("the disk has no faults") {
             self.disk.remove_file(path).expect("the disk has no faults");
         }
         if let Some(bytes) = bytes {
