@@ -588,3 +588,33 @@ fn merge_results<T, E>(
     }
     all_results
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_groups::transactions::IdFilter;
+
+    use super::*;
+    use crate::cluster::TopicFilter;
+    use crate::gate::AuthConfig;
+    use crate::produce::tests::broker;
+
+    #[tokio::test]
+    async fn lists_fail_once_the_credential_has_ended() {
+        let config = AuthConfig { enforcement: Enforcement::Require, ..AuthConfig::default() };
+        let gate = Gate::new(broker(), config, Vec::new);
+        let expired = Login::new(Principal::node(None), Credential::Certificate, Some(0));
+        let caller = Caller::new(gate, expired, None);
+        let deadline = Deadline::after(caller.clock(), Duration::ZERO);
+
+        let ended = Some(AccessError::Ended);
+        assert_eq!(caller.list_groups().err(), ended);
+        assert_eq!(caller.list_transactions(IdFilter::All).err(), ended);
+        assert_eq!(caller.describe_all_topics(deadline).await.err(), ended);
+
+        let all = TopicFilter { is_all: true, ..TopicFilter::default() };
+        let named = TopicFilter { names: vec!["fees".to_owned()], ..TopicFilter::default() };
+        for filter in [all, named] {
+            assert_eq!(caller.cluster_metadata(&filter, deadline).await.err(), ended);
+        }
+    }
+}

@@ -7,7 +7,7 @@ mod error;
 mod future;
 mod inspect;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

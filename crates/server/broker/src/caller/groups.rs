@@ -237,13 +237,14 @@ impl Caller {
     }
 
     /// The groups that this node coordinates and the caller may see, and the shards that it leads.
-    /// If the credential has ended, the caller sees no group.
-    #[must_use]
-    pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
+    ///
+    /// # Errors
+    /// If the credential has ended.
+    pub fn list_groups(&self) -> Result<(Vec<GroupSummary>, Vec<ShardId>), AccessError> {
         let (mut groups, shards) = self.groups().list_groups();
-        let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
+        let rights = self.rights()?;
         groups.retain(|group| rights.may_see_group(group.name.as_str()));
-        (groups, shards)
+        Ok((groups, shards))
     }
 
     /// Describes a group, without the topics that the caller may not see. Needs `join` or `inspect`.

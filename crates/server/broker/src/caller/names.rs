@@ -51,28 +51,33 @@ impl Caller {
     /// As [`Self::cluster_metadata`], and also returns the requested names that are aliases. In
     /// place of an alias, the metadata describes its last topic, to which producers write, if the
     /// caller may see that topic.
+    ///
+    /// # Errors
+    /// If the credential has ended.
     pub async fn cluster_metadata_with_aliases(
         &self,
         filter: &TopicFilter,
         deadline: Deadline,
-    ) -> (ClusterMetadata, Vec<Alias>) {
-        let (mut aliases, mut resolved) = self.resolve_aliases(filter);
+    ) -> Result<(ClusterMetadata, Vec<Alias>), AccessError> {
+        let (mut aliases, mut resolved) = self.resolve_aliases(filter)?;
         loop {
-            let metadata = self.cluster_metadata(&resolved, deadline).await;
+            let metadata = self.cluster_metadata(&resolved, deadline).await?;
             // The lookup may have brought this node's image up to date. The aliases must belong to
             // the metadata's version, because clients ignore responses with older versions.
             let aliases_before = aliases;
-            (aliases, resolved) = self.resolve_aliases(filter);
+            (aliases, resolved) = self.resolve_aliases(filter)?;
             if aliases == aliases_before || deadline.is_past(self.clock()) {
-                return (metadata, aliases_before);
+                return Ok((metadata, aliases_before));
             }
         }
     }
 
     /// The aliases that a filter names, and the filter with their last topics instead of them.
-    fn resolve_aliases(&self, filter: &TopicFilter) -> (Vec<Alias>, TopicFilter) {
-        // If the credential has ended, the lookup of the names reports that.
-        let Ok(rights) = self.rights() else { return (Vec::new(), filter.clone()) };
+    fn resolve_aliases(
+        &self,
+        filter: &TopicFilter,
+    ) -> Result<(Vec<Alias>, TopicFilter), AccessError> {
+        let rights = self.rights()?;
 
         let mut aliases = Vec::new();
         let mut names = Vec::new();
@@ -89,7 +94,7 @@ impl Caller {
                 names.push(last_topic);
             }
         }
-        (aliases, TopicFilter { names, ids: filter.ids.clone(), is_all: filter.is_all })
+        Ok((aliases, TopicFilter { names, ids: filter.ids.clone(), is_all: filter.is_all }))
     }
 
     /// The naming rule, and the aliases that the caller may see, sorted by name. The result includes
@@ -164,11 +169,12 @@ impl Caller {
         let call = AdminCall::new("SetTopicNameRule", Action::Operate, CLUSTER)
             .detail(detail)
             .dry_run(is_validate_only);
+        let rights_before = self.rights();
         let setting = self.broker().set_name_rule(rule, is_validate_only, deadline);
         let mut topics = self.guard_audited(call, setting).await?;
 
-        // The change has succeeded, so a credential that has just ended only hides the topics.
-        let Ok(rights) = self.rights() else { return Ok(Vec::new()) };
+        // The change has succeeded, and an access error would claim that it had no effect.
+        let rights = self.rights().or(rights_before)?;
         topics.retain(|name| rights.allows(Action::Describe, name.as_str()));
         Ok(topics)
     }

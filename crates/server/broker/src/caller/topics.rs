@@ -185,13 +185,19 @@ impl Caller {
         self.broker().image().explained(topic)
     }
 
-    /// Describes all topics that the caller may see, which are none if its credential has ended.
+    /// Describes all topics that the caller may see.
     /// The result is as fresh as that of [`Self::describe_topics`].
-    pub async fn describe_all_topics(&self, deadline: Deadline) -> Vec<TopicDescription> {
+    ///
+    /// # Errors
+    /// If the credential has ended.
+    pub async fn describe_all_topics(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<TopicDescription>, AccessError> {
         let mut descriptions = self.broker().describe_all_topics(deadline).await;
-        let Ok(rights) = self.rights() else { return Vec::new() };
+        let rights = self.rights()?;
         descriptions.retain(|it| rights.allows(Action::Describe, it.topic.name.as_str()));
-        descriptions
+        Ok(descriptions)
     }
 
     /// Describes the named topics in order, each of which needs `describe`. The result includes
@@ -214,23 +220,30 @@ impl Caller {
 
     /// Returns the nodes, and the leaders of the selected topics. Each topic needs `describe`; a
     /// request for all topics returns those that the caller may see.
+    ///
+    /// # Errors
+    /// If the credential has ended.
     pub async fn cluster_metadata(
         &self,
         filter: &TopicFilter,
         deadline: Deadline,
-    ) -> ClusterMetadata {
+    ) -> Result<ClusterMetadata, AccessError> {
         if filter.is_all {
             let mut metadata = self.broker().cluster_metadata(filter, deadline).await;
-            let rights = self.rights();
-            metadata.topics.retain(|topic| match (&rights, topic) {
-                (Ok(rights), Ok(view)) => rights.allows(Action::Describe, view.topic.name.as_str()),
-                _ => false,
+            let rights = self.rights()?;
+            metadata.topics.retain(|topic| {
+                topic
+                    .as_ref()
+                    .is_ok_and(|view| rights.allows(Action::Describe, view.topic.name.as_str()))
             });
-            return metadata;
+            return Ok(metadata);
         }
 
         let name_checks = self.check_names(&filter.names).await;
         let id_checks = self.check_topics(Action::Describe, filter.ids.clone().into_iter()).await;
+        // Some responses omit the topics whose check failed, and would then look complete.
+        self.rights()?;
+
         let names = allowed_items(filter.names.iter().cloned(), &name_checks);
         let allowed = TopicFilter {
             names,
@@ -246,7 +259,7 @@ impl Caller {
         metadata.topics.extend(merge_results(id_checks, results_by_id, |index, error| {
             Err(TopicMissing::Id { topic: filter.ids[index], error })
         }));
-        metadata
+        Ok(metadata)
     }
 
     /// Creates or replaces a policy. Needs `alter` and `delete` on every name that the pattern can

@@ -1,7 +1,7 @@
 //! The permissions for transactions. A transactional id is governed like a group of the same name,
 //! and is checked first. [`quipu_groups::Coordinator`] documents the operations and their errors.
 
-use quipu_access::Action;
+use quipu_access::{AccessError, Action};
 use quipu_groups::classic::ClassicCommit;
 use quipu_groups::transactions::{GroupName, IdFilter, Init, Sender, TransactionalId};
 use quipu_groups::{CommitCommand, GroupError, Refusal};
@@ -17,6 +17,8 @@ use super::Caller;
 use super::audit::AdminCall;
 use super::groups::{Result, refused};
 use crate::error::RouteError;
+
+type NamedIds = Vec<(GroupName, TransactionalId)>;
 
 impl Caller {
     /// The node that coordinates a transactional id. Needs `inspect` or any permission on the id.
@@ -129,15 +131,16 @@ impl Caller {
     }
 
     /// The transactional ids that this node coordinates and the caller may see, without the topics
-    /// and groups that it may not see, and the shards that this node leads. If the credential has
-    /// ended, the caller sees no id.
-    #[must_use]
+    /// and groups that it may not see, and the shards that this node leads.
+    ///
+    /// # Errors
+    /// If the credential has ended.
     pub fn list_transactions(
         &self,
         filter: IdFilter,
-    ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
+    ) -> Result<(NamedIds, Vec<ShardId>), AccessError> {
         let (mut ids, shards) = self.groups().list_transactions(filter);
-        let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
+        let rights = self.rights()?;
         ids.retain(|(id, _)| rights.may_see_group(id.as_str()));
 
         for latest in ids.iter_mut().filter_map(|(_, row)| row.latest.as_mut()) {
@@ -146,7 +149,7 @@ impl Caller {
                 .retain(|partition| rights.allows_topic(Action::Describe, partition.topic));
             latest.groups.retain(|group| rights.may_see_group(group.as_str()));
         }
-        (ids, shards)
+        Ok((ids, shards))
     }
 
     /// Aborts the open transaction of an id. Needs `reset`.

@@ -45,7 +45,7 @@ impl OpenShard for Nothing {
     }
 }
 
-fn broker() -> Broker {
+pub(crate) fn broker() -> Broker {
     let (node, clock) = (NodeId::new(1), Clock::system());
     let tasks = TaskGroup::root("test", Fatal::new().0);
     let identity = PeerIdentity {

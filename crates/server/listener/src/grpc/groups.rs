@@ -95,7 +95,7 @@ fn encode_offset(stored: StoredOffset) -> v1::StoredOffset {
 }
 
 async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGroupsResponse> {
-    let (groups, shards) = call.caller.list_groups();
+    let (groups, shards) = call.caller.list_groups()?;
     Ok(v1::ListGroupsResponse {
         groups: groups.iter().map(encode_summary).collect(),
         coordinator_shards: call

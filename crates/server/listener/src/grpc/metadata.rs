@@ -20,7 +20,7 @@ pub(super) async fn handle(
 ) -> Handled<v1::MetadataResponse> {
     let filter = parse_filter(request)?;
     let (metadata, aliases) =
-        call.caller.cluster_metadata_with_aliases(&filter, call.deadline).await;
+        call.caller.cluster_metadata_with_aliases(&filter, call.deadline).await?;
 
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());

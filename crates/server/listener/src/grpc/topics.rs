@@ -125,7 +125,7 @@ async fn describe(
 ) -> Handled<v1::DescribeTopicsResponse> {
     let names = validate::deduplicate(request.names, "names")?;
     let descriptions = if names.is_empty() {
-        let all_topics = call.caller.describe_all_topics(call.deadline).await;
+        let all_topics = call.caller.describe_all_topics(call.deadline).await?;
         all_topics.into_iter().map(|it| (it.topic.name.to_string(), Ok(it))).collect()
     } else {
         call.caller.describe_topics(&names, call.deadline).await

@@ -73,7 +73,7 @@ async fn end(
 }
 
 async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTransactionsResponse> {
-    let (ids, shards) = call.caller.list_transactions(IdFilter::Unfinished);
+    let (ids, shards) = call.caller.list_transactions(IdFilter::Unfinished)?;
     let now_ms = call.caller.clock().cluster_ms();
     let topic_name = |id: &TopicId| {
         call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())

@@ -235,7 +235,7 @@ impl<'a> Session<'a> {
                     needs_stand_ins: self.stand_ins_ended.is_some(),
                     is_librdkafka: self.is_librdkafka,
                 };
-                let (response, closing) = metadata::handle(call, request, workarounds).await;
+                let (response, closing) = metadata::handle(call, request, workarounds).await?;
                 self.closing = closing;
                 response.into()
             }

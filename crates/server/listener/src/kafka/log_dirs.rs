@@ -22,7 +22,13 @@ pub(super) async fn handle(
     let requested = request.topics.map(|topics| {
         merge_partitions(topics.into_iter().map(|entry| (entry.topic, entry.partitions)))
     });
-    let descriptions = call.caller.describe_all_topics(call.default_deadline()).await;
+    let descriptions = match call.caller.describe_all_topics(call.default_deadline()).await {
+        Ok(descriptions) => descriptions,
+        Err(error) => {
+            let error_code = call.record_error(&error);
+            return DescribeLogDirsResponse { error_code, ..Default::default() };
+        }
+    };
 
     let mut topics = Vec::new();
     for description in descriptions {

@@ -48,7 +48,7 @@ pub(super) async fn handle(
     call: &Call<'_>,
     request: MetadataRequest,
     Workarounds { needs_stand_ins, is_librdkafka }: Workarounds,
-) -> (MetadataResponse, Option<Closed>) {
+) -> Result<(MetadataResponse, Option<Closed>), Closed> {
     let may_create = request.allow_auto_topic_creation;
     // The admin client takes the addresses of nodes only from responses without topics.
     let needs_stand_ins = needs_stand_ins && request.topics.as_ref().is_some_and(Vec::is_empty);
@@ -60,14 +60,14 @@ pub(super) async fn handle(
         if is_librdkafka && names_topics { NodeSelection::All } else { NodeSelection::Live };
 
     let filter = parse_filter(request.topics, call.version);
-    let mut metadata = call.caller.cluster_metadata(&filter, call.default_deadline()).await;
+    let mut metadata = look_up(call, &filter).await?;
     let creations = if may_create {
         create_missing_topics(call, &metadata.topics).await
     } else {
         HashMap::new()
     };
     if !creations.is_empty() {
-        metadata = call.caller.cluster_metadata(&filter, call.default_deadline()).await;
+        metadata = look_up(call, &filter).await?;
     }
     call.caller.broker().wait_for_leaders(&mut metadata).await;
 
@@ -106,7 +106,15 @@ pub(super) async fn handle(
     }
 
     let cluster_id = Some(metadata.cluster.to_string());
-    (MetadataResponse { brokers, cluster_id, controller_id, topics, ..Default::default() }, closing)
+    let response =
+        MetadataResponse { brokers, cluster_id, controller_id, topics, ..Default::default() };
+    Ok((response, closing))
+}
+
+/// Closes the connection if the credential has ended, because a response has no field for that.
+async fn look_up(call: &Call<'_>, filter: &TopicFilter) -> Result<ClusterMetadata, Closed> {
+    let lookup = call.caller.cluster_metadata(filter, call.default_deadline()).await;
+    lookup.map_err(|_| Closed::CredentialEnded)
 }
 
 /// The nodes to list.
@@ -172,8 +180,14 @@ fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
 
 /// Handles DescribeCluster, which returns the same nodes as a Metadata request without topics.
 pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
-    let metadata =
-        call.caller.cluster_metadata(&TopicFilter::default(), call.default_deadline()).await;
+    let filter = TopicFilter::default();
+    let metadata = match call.caller.cluster_metadata(&filter, call.default_deadline()).await {
+        Ok(metadata) => metadata,
+        Err(error) => {
+            let error_code = call.record_error(&error);
+            return DescribeClusterResponse { error_code, ..Default::default() };
+        }
+    };
     let brokers = list_brokers(call, &metadata, NodeSelection::Live);
     let controller_id = controller_id(call, &metadata, &brokers);
     let brokers =

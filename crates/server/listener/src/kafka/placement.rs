@@ -39,7 +39,11 @@ pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> Elec
 
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
-    let metadata = call.caller.cluster_metadata(&topic_filter(requested.as_ref()), deadline).await;
+    let filter = topic_filter(requested.as_ref());
+    let metadata = match call.caller.cluster_metadata(&filter, deadline).await {
+        Ok(metadata) => metadata,
+        Err(error) => return error_response(requested, &call.record_failure(&error)),
+    };
 
     // One transfer at a time, because each briefly blocks the writes of its shard.
     let mut failures_by_shard = BTreeMap::new();
@@ -164,7 +168,16 @@ pub(super) async fn list_moves(
     });
     let deadline = call.deadline(request.timeout_ms);
     call.caller.refresh_metadata(deadline).await;
-    let metadata = call.caller.cluster_metadata(&topic_filter(requested.as_ref()), deadline).await;
+    let filter = topic_filter(requested.as_ref());
+    let metadata = match call.caller.cluster_metadata(&filter, deadline).await {
+        Ok(metadata) => metadata,
+        Err(error) => {
+            let Failure { code, message } = call.record_failure(&error);
+            response.error_code = code;
+            response.error_message = Some(message);
+            return response;
+        }
+    };
 
     let mut yield_budget = YieldBudget::default();
     for view in metadata.topics {

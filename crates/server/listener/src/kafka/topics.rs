@@ -220,7 +220,11 @@ async fn delete_one(
 
 async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<String, Failure> {
     let filter = TopicFilter { ids: vec![id], ..TopicFilter::default() };
-    let mut metadata = call.caller.cluster_metadata(&filter, deadline).await;
+    let mut metadata = call
+        .caller
+        .cluster_metadata(&filter, deadline)
+        .await
+        .map_err(|error| call.record_failure(&error))?;
     match metadata.topics.pop().expect("one result per id") {
         Ok(view) => Ok(view.topic.name.to_string()),
         Err(TopicMissing::Id { error, .. }) => Err(call.record_failure(&error)),

@@ -30,7 +30,13 @@ pub(in crate::kafka) fn list_groups(
 
     let states = Filter::new(&request.states_filter);
     let types = Filter::new(&request.types_filter);
-    let (mut groups, _) = call.caller.list_groups();
+    let (mut groups, _) = match call.caller.list_groups() {
+        Ok(listed) => listed,
+        Err(error) => {
+            let error_code = call.record_error(&error);
+            return ListGroupsResponse { error_code, ..Default::default() };
+        }
+    };
     groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state_name(group.phase)));
 
     let groups = groups.into_iter().map(|group| ListedGroup {

@@ -54,7 +54,13 @@ pub(in crate::kafka) fn list_transactions(
     let producers = BTreeSet::from_iter(request.producer_id_filters);
     let now_ms = call.caller.broker().cluster_time().get();
     let older_than_ms = request.duration_filter;
-    let (mut ids, _) = call.caller.list_transactions(IdFilter::All);
+    let (mut ids, _) = match call.caller.list_transactions(IdFilter::All) {
+        Ok(listed) => listed,
+        Err(error) => {
+            let error_code = call.record_error(&error);
+            return ListTransactionsResponse { error_code, ..Default::default() };
+        }
+    };
     ids.retain(|(_, id)| {
         let is_old_enough = id
             .latest
