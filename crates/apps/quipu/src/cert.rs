@@ -233,7 +233,8 @@ impl Ca {
 
     fn revoke(&self, certificate: &Certificate) -> anyhow::Result<()> {
         let path = self.dir.join("crl.pem");
-        let old_list = if path.exists() { Some(read(&path)?) } else { None };
+        let exists = path.try_exists().with_context(|| format!("look up {}", path.display()))?;
+        let old_list = if exists { Some(read(&path)?) } else { None };
         let new_list = self
             .authority
             .revoke(old_list.as_deref(), certificate, Timestamp::now())
