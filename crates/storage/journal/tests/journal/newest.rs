@@ -128,5 +128,5 @@ fn a_witness_that_cannot_be_looked_up_does_not_count_as_absent() {
 
     let result = inspect(&*quipu_disk::real(), dir.path()).map(|_| ());
 
-    assert!(matches!(result, Err(OpenError::Io { action: "read", .. })), "{result:?}");
+    assert!(matches!(result, Err(OpenError::Io { action: "look up", .. })), "{result:?}");
 }
