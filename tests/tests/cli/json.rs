@@ -74,7 +74,9 @@ impl Node {
     fn message(&self, name: &str, is_response: bool) -> Vec<u8> {
         let is_set = |field: &&FieldDescriptorProto| {
             let is_part = is_response || field.label() == Label::Repeated;
-            field.name() != "error" && (self.is_full || field.r#type() == Type::Message && is_part)
+            let is_required =
+                field.name() == "enforcement" || (field.r#type() == Type::Message && is_part);
+            field.name() != "error" && (self.is_full || is_required)
         };
         let mut out = Vec::new();
         for field in self.messages[name].field.iter().filter(is_set) {
@@ -87,6 +89,9 @@ impl Node {
                 encoding::string::encode(tag, &text(name, field.name()).to_owned(), &mut out);
             } else if kind == Type::Fixed64 {
                 encoding::fixed64::encode(tag, &1, &mut out);
+            } else if field.type_name() == ".quipu.v1.QueueEntryState" {
+                // The first state has no end time to print.
+                encoding::int32::encode(tag, &v1::QueueEntryState::Locked.into(), &mut out);
             } else {
                 let is_one = kind == Type::Enum || field.name() == "replica_nodes";
                 // A list is complete only if this equals `shards`, which is field 2.
