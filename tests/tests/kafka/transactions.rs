@@ -3,6 +3,7 @@
 mod bad_input;
 mod failover;
 mod late;
+mod slow;
 mod visibility;
 
 use std::fmt::Debug;

@@ -14,6 +14,7 @@ mod metrics;
 pub(crate) mod orphans;
 pub(crate) mod participants;
 mod timeouts;
+mod writes;
 
 use std::sync::Arc;
 use std::time::Duration;

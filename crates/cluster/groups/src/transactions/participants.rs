@@ -8,20 +8,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{BoxFuture, join_all};
 use quipu_group_state::{Command as GroupCommand, GroupName};
 use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
-use quipu_shard::{Command, Outcome};
-use quipu_types::transaction::{ParticipantCommand, TransactionResult};
+use quipu_shard::{Command, Outcome, Shard};
+use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionResult};
 use quipu_types::{PartitionId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::connections::{Connections, Key};
+use super::writes::Writes;
 use crate::command::decode_outcome;
 
-/// How long one call may take before the shard's leader is looked up again.
+/// How long one call may take before the shard's leader is looked up again. The next call to the
+/// same leader joins the write of this one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,6 +51,19 @@ impl Participant {
     ) -> Vec<Self> {
         let groups = groups.into_iter().map(Self::Group);
         partitions.into_iter().map(Self::Partition).chain(groups).collect()
+    }
+
+    /// Whether this replica has applied the enlistment, and the transaction is still open here.
+    fn is_enlisted(&self, shard: &Shard, enlistment: Enlistment) -> bool {
+        match self {
+            Self::Partition(id) => shard.partition(*id).is_some_and(|handle| {
+                handle.open_transactions().iter().any(|open| open.enlistment == enlistment)
+            }),
+            Self::Group(name) => shard.groups().read(|groups| {
+                let Some(group) = groups.group(name) else { return false };
+                group.staged().any(|(enlisted, _)| enlisted == enlistment)
+            }),
+        }
     }
 
     pub(crate) fn describe(&self, node: &Node) -> String {
@@ -140,8 +156,9 @@ async fn call(
 
 /// Serves the commands of all coordinators.
 pub(crate) fn serve_peers(node: &Arc<Node>, connections: Arc<Connections>) {
-    node.on_call(calls::PARTICIPATE, move |node, request| {
-        serve(node, Arc::clone(&connections), request)
+    let writes = Arc::new(Writes::default());
+    node.on_call(calls::PARTICIPATE, move |node, payload| {
+        serve(node, Arc::clone(&connections), Arc::clone(&writes), payload)
     });
 }
 
@@ -149,33 +166,62 @@ pub(crate) fn serve_peers(node: &Arc<Node>, connections: Arc<Connections>) {
 async fn serve(
     node: Arc<Node>,
     connections: Arc<Connections>,
-    request: Bytes,
+    writes: Arc<Writes>,
+    payload: Bytes,
 ) -> Result<Bytes, String> {
-    let Request { shard, command, participants } =
-        decode_request(request).ok_or("payload is not a command of a transaction")?;
-    let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
+    let request =
+        decode_request(payload.clone()).ok_or("payload is not a command of a transaction")?;
+    let shard = node.led_shard(request.shard).map_err(|error| error.to_string())?;
 
-    let deadline = Deadline::after(&node.clock, CALL_TIMEOUT);
-    let submit = |participant| match participant {
-        Participant::Partition(partition) => {
-            shard.submit(Command::Transaction { partition, command }, deadline)
-        }
+    let start = |deadline| submit_all(&shard, &connections, request, deadline);
+    Ok(writes.join_or_start(&node.clock, payload, start).await)
+}
+
+/// Queues the commands of a request. The future only waits for the response.
+fn submit_all(
+    shard: &Shard,
+    connections: &Connections,
+    Request { command, participants, .. }: Request,
+    deadline: Deadline,
+) -> BoxFuture<'static, Bytes> {
+    let submitted = participants
+        .into_iter()
+        .map(|participant| submit(shard, connections, command, participant, deadline));
+    join_all(submitted).map(Bytes::from).boxed()
+}
+
+/// Queues the command of one participant. The future returns its byte of the response.
+fn submit(
+    shard: &Shard,
+    connections: &Connections,
+    command: ParticipantCommand,
+    participant: Participant,
+    deadline: Deadline,
+) -> BoxFuture<'static, u8> {
+    // A client's retry also names the participants that have responded in time. An `End` is always
+    // written, because a deposed leader may not know that the transaction is open.
+    if let ParticipantCommand::Enlist(enlistment) = command
+        && participant.is_enlisted(shard, enlistment)
+    {
+        return std::future::ready(ACCEPTED).boxed();
+    }
+
+    let command = match participant {
+        Participant::Partition(partition) => Command::Transaction { partition, command },
         Participant::Group(group) => {
             // A client may abort while a request to stage positions is still in flight. Forget its
             // connection, so that the late request cannot enter its next transaction.
             if let ParticipantCommand::End(key, TransactionResult::Abort) = command {
                 connections.forget(&Key::Staging { group: group.clone(), producer: key.producer });
             }
-            let command = GroupCommand::Participate { group, command };
-            shard.submit(Command::Group(command.encode()), deadline)
+            Command::Group(GroupCommand::Participate { group, command }.encode())
         }
     };
 
-    let outcomes = join_all(participants.into_iter().map(submit)).await;
-    Ok(outcomes
-        .into_iter()
+    shard
+        .submit(command, deadline)
         .map(|outcome| if outcome.is_ok_and(is_acceptance) { ACCEPTED } else { NOT_ACCEPTED })
-        .collect())
+        .boxed()
 }
 
 fn is_acceptance(outcome: Outcome) -> bool {
@@ -185,7 +231,7 @@ fn is_acceptance(outcome: Outcome) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::transaction::{Enlistment, TransactionKey};
+    use quipu_types::transaction::TransactionKey;
     use quipu_types::{ProducerEpoch, ProducerId};
 
     use super::*;
