@@ -90,6 +90,11 @@ impl TransferThrottle {
         }
     }
 
+    /// The current rate in bytes per second.
+    pub(crate) fn rate(&self) -> u64 {
+        self.state().rate
+    }
+
     /// Waits until `bytes` may be sent.
     pub(crate) async fn admit(&self, clock: &Clock, bytes: usize) {
         let now = clock.monotonic();

@@ -10,6 +10,8 @@
 mod copy;
 mod hand_over;
 mod piece;
+mod piece_size;
+mod pipeline;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -93,6 +93,12 @@ impl Consensus {
         self.peers.throttle.record_latency(self.peers.clock(), bytes, latency);
     }
 
+    /// The current rate limit of [`Self::admit_bulk`], in bytes per second.
+    #[must_use]
+    pub fn bulk_rate(&self) -> u64 {
+        self.peers.throttle.rate()
+    }
+
     /// Waits until `bytes` of bulk data may be sent under the rate limit shared with snapshots. If
     /// the wait would exceed `wait_max`, returns false and does not count the bytes against the
     /// limit.

@@ -1,5 +1,6 @@
 //! Copies one moving partition into the target shard.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use quipu_shard::{ControlError, Outcome, PartitionControl, Shard, Stage, control
 use quipu_types::{LeaderEpoch, NodeId, Offset, PartitionId, ShardId};
 
 use super::piece::{self, Piece, PieceRequest};
+use super::piece_size::PieceSize;
+use super::pipeline;
 use crate::{metrics, reconcile};
 
 /// Timeout of one step.
@@ -65,13 +68,6 @@ enum EarlierRecords {
     Discard,
 }
 
-/// Whether the source had more records when a piece was read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CopyProgress {
-    Behind,
-    CaughtUp,
-}
-
 /// A partition move and its progress on this node.
 pub(super) struct IncomingMove<'a> {
     pub(super) local: &'a Node,
@@ -80,10 +76,12 @@ pub(super) struct IncomingMove<'a> {
     pub(super) moving: PartitionMove,
     /// The source shard.
     pub(super) from: ShardId,
-    /// The node that supplied the records copied so far.
-    source: Option<NodeId>,
+    /// The node that supplied the first piece.
+    first_source: OnceLock<NodeId>,
     /// The next offset to copy.
     next_offset: Offset,
+    /// Kept across the seal, so that the last records need few round trips.
+    piece_size: PieceSize,
     /// When the seal was requested. `None` if an earlier attempt sealed the partition.
     sealed_at: Option<Duration>,
 }
@@ -102,8 +100,9 @@ pub(super) async fn copy_in(
         partition,
         moving,
         from,
-        source: None,
+        first_source: OnceLock::new(),
         next_offset: Offset::ZERO,
+        piece_size: PieceSize::INITIAL,
         sealed_at: None,
     };
 
@@ -180,53 +179,35 @@ impl IncomingMove<'_> {
 
     /// Copies pieces until one of them reaches the end of the source, which may still grow.
     async fn catch_up(&mut self) -> Result<(), MoveError> {
-        loop {
-            let progress = self.copy_piece().await?;
-            if progress == CopyProgress::CaughtUp {
-                return Ok(());
-            }
-        }
+        let clock = &self.local.clock;
+        let mut size = self.piece_size;
+        let fetch = |from, bytes_max| self.fetch_piece(from, bytes_max);
+        let import = |piece| self.import_piece(piece);
+        let end = pipeline::copy(clock, self.next_offset, &mut size, fetch, import).await?;
+
+        self.piece_size = size;
+        self.next_offset = end;
+        Ok(())
     }
 
-    /// Copies one piece, which is a run of whole batches.
-    async fn copy_piece(&mut self) -> Result<CopyProgress, MoveError> {
-        if self.local.image().move_of(self.partition) != Some(self.moving) {
-            return Err(MoveError::Over);
-        }
-        if self.local.consensus.disk().full().is_some() {
-            return Err(MoveError::DiskFull);
-        }
-
-        let Piece { progress, batches } = self.fetch_piece().await?;
-        let start_offset = self.next_offset;
-
+    /// Waits until the target shard has applied all batches of a piece.
+    async fn import_piece(&self, piece: Piece) -> Result<(), MoveError> {
         quipu_failpoint::hold("broker.move.import.before");
         let partition = self.partition;
         let by = self.moving.id;
         let deadline = self.deadline();
-        let bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
+        let bytes = piece.bytes();
+        let Piece { progress, batches } = piece;
         let imports = batches
             .into_iter()
             .map(|batch| self.shard.import(partition, by, progress.log_start(), batch, deadline));
-        for outcome in futures::future::try_join_all(imports).await? {
-            let Outcome::Imported(target_progress) = outcome else { return Err(MoveError::Over) };
-            self.next_offset = target_progress.high_watermark();
+        let outcomes = futures::future::try_join_all(imports).await?;
+        if !outcomes.iter().all(|outcome| matches!(outcome, Outcome::Imported(_))) {
+            return Err(MoveError::Over);
         }
 
         metrics::count_moved_bytes(bytes);
-        // Skip records that the source has already deleted.
-        self.next_offset = self.next_offset.max(progress.log_start());
-
-        if self.next_offset >= progress.high_watermark() {
-            return Ok(CopyProgress::CaughtUp);
-        }
-        if self.next_offset == start_offset {
-            return Err(MoveError::Incomplete {
-                copied: self.next_offset,
-                end: progress.high_watermark(),
-            });
-        }
-        Ok(CopyProgress::Behind)
+        Ok(())
     }
 
     /// Copies the remaining records, up to `end`. This polls, because the source's leader may
@@ -234,9 +215,9 @@ impl IncomingMove<'_> {
     async fn copy_to(&mut self, end: Offset) -> Result<(), MoveError> {
         let deadline = self.deadline();
         while self.next_offset < end {
-            let progress = self.copy_piece().await?;
-            if progress == CopyProgress::Behind || self.next_offset >= end {
-                continue;
+            self.catch_up().await?;
+            if self.next_offset >= end {
+                break;
             }
             if deadline.is_past(&self.local.clock) {
                 return Err(MoveError::Incomplete { copied: self.next_offset, end });
@@ -246,16 +227,22 @@ impl IncomingMove<'_> {
         Ok(())
     }
 
-    async fn fetch_piece(&mut self) -> Result<Piece, MoveError> {
+    async fn fetch_piece(&self, from: Offset, bytes_max: usize) -> Result<Piece, MoveError> {
+        if self.local.image().move_of(self.partition) != Some(self.moving) {
+            return Err(MoveError::Over);
+        }
+        if self.local.consensus.disk().full().is_some() {
+            return Err(MoveError::DiskFull);
+        }
+
         let node = self.local.leader_of(self.from).ok_or(MoveError::NoSource(self.from))?;
-        if self.source.is_some_and(|source| source != node) && self.must_have_one_source() {
+        let first_source = *self.first_source.get_or_init(|| node);
+        if node != first_source && self.must_have_one_source() {
             return Err(MoveError::SourceChanged);
         }
-        self.source = Some(node);
 
         let request =
-            PieceRequest { partition: self.partition, shard: self.from, from: self.next_offset }
-                .encode();
+            PieceRequest { partition: self.partition, shard: self.from, from, bytes_max }.encode();
         let consensus = &self.local.consensus;
         let response = consensus
             .call(node, calls::MOVING_PIECE, request, self.deadline())

@@ -13,9 +13,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::damage::{Damages, split_batches};
 
-/// Maximum size of a piece, which is the run of batches in one response. A larger batch is sent as
-/// a piece of its own.
-const PIECE_BYTES: usize = 256 << 10;
+/// The lowest size limit of a piece, which is the run of batches in one response. A batch that
+/// exceeds the limit is sent as a piece of its own.
+pub(super) const PIECE_BYTES_MIN: usize = 256 << 10;
+/// The highest size limit of a piece. A move holds two pieces in memory.
+pub(super) const PIECE_BYTES_MAX: usize = 4 << 20;
+/// Pieces are small enough that the rate limit admits this many per second, so that they cause no
+/// long bursts, and no long waits for other transfers.
+const PIECES_PER_SECOND_MIN: u64 = 8;
 /// How long a response may wait for the rate limit that it shares with other bulk transfers.
 const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,6 +40,19 @@ pub(super) struct PieceRequest {
     /// The source shard.
     pub(super) shard: ShardId,
     pub(super) from: Offset,
+    pub(super) bytes_max: usize,
+}
+
+impl Piece {
+    pub(super) fn bytes(&self) -> usize {
+        self.batches.iter().map(|batch| batch.bytes().len()).sum()
+    }
+}
+
+/// The size limit of a response, under a rate limit in bytes per second.
+fn size_limit(requested: usize, rate: u64) -> usize {
+    let admitted = usize::try_from(rate / PIECES_PER_SECOND_MIN).unwrap_or(usize::MAX);
+    requested.min(admitted).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
 }
 
 pub(super) fn decode_response(bytes: Bytes) -> Result<Piece, String> {
@@ -50,7 +68,7 @@ pub(super) async fn serve_piece(
     damages: Arc<Damages>,
     payload: Bytes,
 ) -> Result<Bytes, String> {
-    let PieceRequest { partition, shard, from } =
+    let PieceRequest { partition, shard, from, bytes_max } =
         PieceRequest::decode(payload).ok_or("payload is not a request for a partition piece")?;
     let shard = local.led_shard(shard).map_err(|error| error.to_string())?;
     let hosted = shard.hosted_partition(partition);
@@ -60,7 +78,8 @@ pub(super) async fn serve_piece(
     let progress = handle.progress();
     let from = from.max(progress.log_start());
     let until = progress.high_watermark();
-    let batches = damages.read_range(handle, from..until, PIECE_BYTES).await?;
+    let bytes_max = size_limit(bytes_max, local.consensus.bulk_rate());
+    let batches = damages.read_range(handle, from..until, bytes_max).await?;
     let response = progress.encode_with(&batches);
 
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the
@@ -82,12 +101,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_source_limits_a_piece_by_its_rate_and_its_memory() {
+        let cases = [
+            (1 << 20, 100 << 20, 1 << 20),
+            (PIECE_BYTES_MAX, 8 << 20, 1 << 20),
+            (PIECE_BYTES_MAX, 64 << 10, PIECE_BYTES_MIN),
+            (usize::MAX, u64::MAX, PIECE_BYTES_MAX),
+            (0, u64::MAX, PIECE_BYTES_MIN),
+        ];
+        for (requested, rate, expected) in cases {
+            assert_eq!(size_limit(requested, rate), expected, "{requested} at {rate} per second");
+        }
+    }
+
+    #[test]
     fn requests_and_responses_round_trip_and_other_bytes_are_rejected() {
         let partition = PartitionId::new(TopicId::from_bytes([7; 16]), PartitionIndex::new(2));
         let shard = ShardId::new(3);
         let from = Offset::new(900);
-        let bytes = PieceRequest { partition, shard, from }.encode();
-        assert_eq!(Payload::decode(bytes.clone()), Some((partition, (shard, from))));
+        let bytes_max = PIECE_BYTES_MIN;
+        let bytes = PieceRequest { partition, shard, from, bytes_max }.encode();
+        assert_eq!(Payload::decode(bytes.clone()), Some((partition, (shard, (from, bytes_max)))));
         assert!(PieceRequest::decode(bytes.slice(1..)).is_none());
         let progress = Progress::new(Offset::new(4), Offset::new(9));
         let piece = decode_response(progress.encode()).expect("decode");
