@@ -29,6 +29,7 @@ use crate::machine::{Applier, Machine};
 use crate::network::Network;
 use crate::peer_channel::Connector;
 use crate::peers::{PeerStatus, Peers};
+use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::status::{LeaderHint, RaftGroupStatus};
 
@@ -140,7 +141,9 @@ impl Consensus {
 
         let log_size = log.log_size();
         let terms = log.terms();
-        let network = Network::new(Arc::clone(&self.peers), shard, terms.clone());
+        let reads = Arc::new(ReadIndex::default());
+        let network =
+            Network::new(Arc::clone(&self.peers), shard, terms.clone(), Arc::clone(&reads));
         let applier = Applier::new(machine.clone(), journal.clone());
         let raft = Raft::new(replica.get(), raft_config, network, log, applier).await.map_err(
             |error| match machine.stopped_at() {
@@ -174,6 +177,7 @@ impl Consensus {
             machine,
             journal,
             terms,
+            reads,
             log_size,
             peers,
             config,

@@ -18,6 +18,7 @@ use crate::log_store::LogSize;
 use crate::machine::{Applier, Machine};
 use crate::metrics::RaftGroupMetrics;
 use crate::peers::Peers;
+use crate::read_index::ReadIndex;
 use crate::status::{self, Leadership, Positions, RaftGroupStatus, Role};
 use crate::type_config::{LogId, RaftVote, TypeConfig};
 
@@ -46,6 +47,7 @@ struct Inner {
     machine: Machine,
     journal: RaftGroupJournal,
     terms: Terms,
+    reads: Arc<ReadIndex>,
     log_size: Arc<Mutex<LogSize>>,
     checkpointing: tokio::sync::Mutex<()>,
     peers: Arc<Peers>,
@@ -70,6 +72,7 @@ pub(crate) struct Parts {
     pub(crate) machine: Machine,
     pub(crate) journal: RaftGroupJournal,
     pub(crate) terms: Terms,
+    pub(crate) reads: Arc<ReadIndex>,
     pub(crate) log_size: Arc<Mutex<LogSize>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) config: Config,
@@ -86,6 +89,7 @@ impl RaftGroup {
             machine: parts.machine,
             journal: parts.journal,
             terms: parts.terms,
+            reads: parts.reads,
             log_size: parts.log_size,
             checkpointing: tokio::sync::Mutex::new(()),
             peers: parts.peers,

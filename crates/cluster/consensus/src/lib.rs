@@ -47,6 +47,7 @@ mod offline;
 mod peer_channel;
 mod peer_service;
 mod peers;
+mod read_index;
 mod rejection;
 mod secure;
 mod snapshot;

@@ -4,7 +4,6 @@ use std::future::Future;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use quipu_runtime::Deadline;
@@ -175,21 +174,9 @@ impl RaftGroup {
     /// Returns the term in which a quorum confirmed this replica as the leader.
     async fn confirmed_leader(&self, deadline: Deadline) -> Result<LeaderOfTerm, ReadIndexError> {
         let clock = self.inner.peers.clock();
-        let read = async {
-            let linearizer = self
-                .inner
-                .raft
-                .get_read_linearizer(ReadPolicy::ReadIndex)
-                .await
-                .map_err(|error| self.read_index_error(&error))?;
-            let ready = linearizer
-                .await_ready(&self.inner.raft)
-                .await
-                .map_err(|_| ReadIndexError::Stopped)?;
-            Ok(*ready.read_log_id().committed_leader_id())
-        };
-
-        deadline.timeout(clock, read).await.unwrap_or(Err(ReadIndexError::Deadline))
+        let read = self.inner.reads.confirm(&self.inner.raft);
+        let result = deadline.timeout(clock, read).await.map_err(|_| ReadIndexError::Deadline)?;
+        result.map_err(|error| self.read_index_error(&error))
     }
 
     fn read_index_error(

@@ -24,6 +24,7 @@ use super::{Client, Failure, Priority, unreachable};
 use crate::bounds::Terms;
 use crate::link::{Disconnected, Link};
 use crate::peers::Peers;
+use crate::read_index::{ReadIndex, Round};
 use crate::type_config::TypeConfig;
 use crate::wire;
 
@@ -40,6 +41,7 @@ pub(super) struct Session<S> {
     link: Arc<Link>,
     peers: Arc<Peers>,
     terms: Terms,
+    reads: Arc<ReadIndex>,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,
     priority: Priority,
@@ -63,6 +65,7 @@ pub(super) struct Session<S> {
 
 struct InFlight {
     number: u64,
+    round: Round,
     /// The index of the request's last entry or, if the request has no entries, of the preceding
     /// entry.
     last: Option<u64>,
@@ -88,6 +91,7 @@ impl<S> Session<S> {
             link,
             peers: Arc::clone(&client.peers),
             terms: client.terms.clone(),
+            reads: Arc::clone(&client.reads),
             target: client.target,
             acked: Arc::clone(&client.acked),
             priority: client.priority,
@@ -124,7 +128,9 @@ impl<S> Session<S> {
             .map(|entry| &entry.log_id)
             .or(request.prev_log_id.as_ref())
             .map(|id| id.index);
-        self.in_flight.push_back(InFlight { number: self.requests_sent, last, bytes, overdue_at });
+        let number = self.requests_sent;
+        let round = self.reads.round(&request.vote);
+        self.in_flight.push_back(InFlight { number, round, last, bytes, overdue_at });
         self.in_flight_bytes += bytes;
 
         self.throttle_pause =
@@ -190,11 +196,13 @@ impl<S> Session<S> {
         &mut self,
         response: proto::Appended,
     ) -> Result<StreamAppendResult<TypeConfig>, Failure> {
+        let mut round = None;
         while let Some(first) = self.in_flight.front()
             && first.number <= response.number
         {
             self.in_flight_bytes -= first.bytes;
             self.responded_up_to = self.responded_up_to.max(first.last);
+            round = Some(first.round);
             self.in_flight.pop_front();
         }
 
@@ -205,6 +213,12 @@ impl<S> Session<S> {
         self.is_over = result.is_err();
         if let Err(why) = self.check(&result) {
             return Err(self.fail(why));
+        }
+
+        // A follower that reports a conflict has accepted the leader too.
+        let is_leader_accepted = !matches!(result, Err(StreamAppendError::HigherVote(_)));
+        if is_leader_accepted && let Some(round) = round {
+            self.reads.record_accepted(self.target.replica, round);
         }
 
         if let Some(lost) = self.acked.lock().record_response(&result) {
