@@ -1,5 +1,7 @@
 use super::*;
 
+mod late_response;
+
 const LEADER: u64 = 1;
 const FOLLOWER: u64 = 2;
 
