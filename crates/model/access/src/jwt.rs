@@ -397,12 +397,21 @@ impl Jwt {
     }
 
     fn tenant(&self, claim: &str) -> Result<Option<Arc<str>>, InvalidJwt> {
-        if claim.is_empty() {
+        if claim.is_empty() || self.claim(claim).is_none() {
             return Ok(None);
         }
-        let Some(value) = self.claim(claim) else { return Ok(None) };
 
-        let tenant = Claims::parse_tenant(value.as_str().unwrap_or_default());
+        // Some providers send a list even for one tenant, as Keycloak does for organizations. An
+        // empty list is rejected, because it would meet `--require-claim` without naming a tenant.
+        let names = self.texts(claim)?;
+        let [name] = names.as_slice() else {
+            return Err(rejected(format!(
+                "the claim {claim} has {} tenants: request a JWT for exactly one",
+                names.len()
+            )));
+        };
+
+        let tenant = Claims::parse_tenant(name);
         tenant.map(Some).map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
 

@@ -229,7 +229,7 @@ fn a_name_gets_the_prefix_and_odd_names_and_tenants_are_rejected_cases_73_to_75(
     for sub in [json!("a\nb"), json!("a/b"), json!("*"), json!(""), json!(null), json!(7)] {
         assert_rejected(with(&json!({"sub": sub})), "claim sub");
     }
-    for tenant in [json!("*"), json!("a.b"), json!(""), json!("__audit"), json!(["a"])] {
+    for tenant in [json!("*"), json!("a.b"), json!(""), json!("__audit"), json!(["a.b"])] {
         assert_rejected(with(&json!({"org": {"id": tenant}})), "not a tenant");
     }
     let by_email = Issuer { name_claim: "email".into(), ..issuer() };
@@ -260,6 +260,22 @@ fn scopes_limit_the_roles_of_a_group_and_a_malformed_one_is_not_skipped() {
     let limited = member(json!(["publish:a"])).unwrap();
     assert_rights(&directory, &limited, &["publish:a"], &["publish:b"]);
     assert_rejected(member(json!("publish:a*b")), "claim scope");
+}
+
+#[test]
+fn the_tenant_claim_is_a_text_or_a_list_of_one() {
+    let login = |claim: &Value| with(&json!({"org": {"id": claim}}));
+    for (claim, tenant) in
+        [(json!("north"), Some("north")), (json!(["north"]), Some("north")), (json!(null), None)]
+    {
+        assert_eq!(login(&claim).unwrap().claims.tenant.as_deref(), tenant, "{claim}");
+    }
+
+    assert_rejected(login(&json!([])), "has 0 tenants");
+    assert_rejected(login(&json!(["north", "south"])), "has 2 tenants");
+    for claim in [json!(7), json!([7]), json!({"north": {}})] {
+        assert_rejected(login(&claim), "claim /org/id");
+    }
 }
 
 #[test]
