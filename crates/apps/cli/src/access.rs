@@ -1,6 +1,7 @@
 //! `quipu role`, `quipu user`, `quipu token` and `quipu access`.
 
 mod issuers;
+mod unmatchable;
 
 use anyhow::Context;
 use quipu_client::{
@@ -24,7 +25,9 @@ pub fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
             let message =
                 format!("role {name} has {} allow and {} deny rules", allow.len(), deny.len());
             let role = Role { name, allow, deny, is_built_in: false };
-            apply_change(admin, AccessChange::SetRole(role), &message).await
+            apply_change(admin, AccessChange::SetRole(role.clone()), &message).await?;
+            unmatchable::check_role(admin, &role).await;
+            Ok(())
         }
         RoleVerb::List => {
             let roles = admin.list_access().await?.roles;
@@ -82,6 +85,7 @@ async fn set_user(admin: &Admin, name: &str, roles: &[String]) -> anyhow::Result
     let message = format!("user {name} has {role_list}");
     let user = User { name: name.to_owned(), roles: roles.to_vec(), is_disabled: false };
     apply_change(admin, AccessChange::SetUser(user), &message).await?;
+    unmatchable::check_holder(admin, name, roles).await;
 
     // The user is already set, so a failure of this check must not fail the command.
     if governs_without_role(admin, name, roles).await.unwrap_or(false) {

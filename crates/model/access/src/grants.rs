@@ -101,7 +101,7 @@ impl Grants {
     #[must_use]
     pub fn explain(&self, verdict: Verdict<'_>, permission: &Permission) -> String {
         let principal = &self.principal;
-        match verdict {
+        let reason = match verdict {
             Verdict::Allowed(rule, SCOPES_ROLE) => {
                 format!("the scope {rule} of its JWT allows {permission} to {principal}")
             }
@@ -120,6 +120,34 @@ impl Grants {
             Verdict::OutOfScope => {
                 format!("the scopes of this token of {principal} do not include {permission}")
             }
+        };
+
+        match self.unmatchable_rule(verdict, permission.action) {
+            Some(rule) => format!(
+                "{reason}; the rule {rule} matches no topic for {principal}, because a topic name \
+                 cannot contain /"
+            ),
+            None => reason,
+        }
+    }
+
+    /// A rule that could have changed the verdict, if the principal had no prefix.
+    fn unmatchable_rule(&self, verdict: Verdict<'_>, action: Action) -> Option<&Rule> {
+        if !self.principal.as_str().contains('/') {
+            return None;
+        }
+
+        let could_deny = |rule: &&Rule| rule.has_user_in_topic() && rule.action == action;
+        let could_allow = |rule: &&Rule| {
+            rule.has_user_in_topic() && (rule.action == action || action == Action::Describe)
+        };
+        match verdict {
+            Verdict::Allowed(..) => {
+                self.roles.iter().flat_map(|(_, role)| &role.deny).find(could_deny)
+            }
+            Verdict::NoRule => self.allow_rules().map(|(rule, _)| rule).find(could_allow),
+            Verdict::OutOfScope => self.scopes.iter().find(could_allow),
+            Verdict::Denied(..) => None,
         }
     }
 

@@ -84,6 +84,13 @@ impl Rule {
         }
     }
 
+    /// Whether `{user}` is part of a topic name. A topic name has no `/`, so such a rule matches no
+    /// topic for a user with a prefix, such as `corp/ana`.
+    #[must_use]
+    pub fn has_user_in_topic(&self) -> bool {
+        self.action.is_on_topics() && self.parts.contains(&Part::User)
+    }
+
     pub(crate) fn has_tenant(&self) -> bool {
         self.parts.contains(&Part::Tenant)
     }

@@ -170,6 +170,26 @@ fn a_placeholder_allows_nothing_if_its_value_contains_the_character_after_it() {
 }
 
 #[test]
+fn an_explanation_names_the_rule_that_matches_no_topic_for_a_user_with_a_prefix() {
+    let allow = ["subscribe:{user}.*", "join:{user}.*", "alter:*", "publish:*"];
+    let deny = ["alter:{user}.*"];
+    let scopes = ["alter:*", "publish:{user}.*"];
+    let explain = |name: &str, text: &str| {
+        let caller = Grants { principal: user(name), ..grants(&allow, &deny, &scopes) };
+        let permission: Permission = text.parse().unwrap();
+        caller.explain(caller.judge(permission.action, &permission.name), &permission)
+    };
+
+    for action in ["subscribe", "alter", "publish"] {
+        let permission = format!("{action}:eve.a");
+        let warning = format!("{action}:{{user}}.* matches no topic");
+        assert!(explain("corp/eve", &permission).contains(&warning), "{action}");
+        assert!(!explain("ana", &permission).contains(&warning), "{action}");
+    }
+    assert!(!explain("corp/eve", "join:eve.a").contains("matches no topic"));
+}
+
+#[test]
 fn a_placeholder_without_a_separator_is_rejected_and_allows_nothing_if_it_is_stored() {
     for rule in ["publish:{user}*", "publish:{tenant}{user}"] {
         assert!(Rule::parse_allowing(&[rule]).is_err(), "{rule}");

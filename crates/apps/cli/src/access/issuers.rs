@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use quipu_client::{AccessChange, Issuer, UserGroup};
 
-use super::{apply_change, with_admin, yes_or_blank};
+use super::{apply_change, unmatchable, with_admin, yes_or_blank};
 use crate::args::{Deletion, Global, IssuerArgs, IssuerVerb, Roles, UserGroupVerb};
 use crate::confirm::confirm;
 use crate::exit::{CONFLICT, Failure};
@@ -102,7 +102,10 @@ pub fn user_group(global: &Global, verb: UserGroupVerb) -> anyhow::Result<()> {
             } else {
                 format!("user group {name} has the roles {}", roles.join(", "))
             };
-            apply_change(admin, AccessChange::SetGroup(UserGroup { name, roles }), &message).await
+            let group = UserGroup { name: name.clone(), roles: roles.clone() };
+            apply_change(admin, AccessChange::SetGroup(group), &message).await?;
+            unmatchable::check_holder(admin, &name, &roles).await;
+            Ok(())
         }
         UserGroupVerb::List => {
             let groups = admin.list_issuers().await?.groups;
