@@ -31,7 +31,7 @@ def load(path: Path = CHART) -> helm_python.Chart:
     return helm_python.Chart.load(path)
 
 
-def render(values: dict, path: Path = CHART) -> dict[str, str]:
+def render(values: dict, path: Path = CHART, release: str = RELEASE) -> dict[str, str]:
     """The manifests by template.
 
     Values that choose neither TLS nor `insecure` get certificates from cert-manager.
@@ -41,7 +41,7 @@ def render(values: dict, path: Path = CHART) -> dict[str, str]:
     with load(path) as chart:
         try:
             chart.validate_schema(values)
-            made = chart.render(values, name=RELEASE, namespace=NAMESPACE, is_install=True)
+            made = chart.render(values, name=release, namespace=NAMESPACE, is_install=True)
         except (helm_python.HelmValuesError, helm_python.HelmRenderError, helm_python.HelmError) as error:
             raise Refused(str(error)) from error
     return {name.split("/templates/")[1]: text for name, text in made.items() if text.strip()}

@@ -269,6 +269,14 @@ def check_refusals(context: Context) -> None:
         ensure(expected in words, f"{values}: {expected!r} is not in {words!r}")
 
 
+def check_release_names(context: Context) -> None:
+    """a release whose name a Service cannot have needs fullnameOverride"""
+    for release in "2026-events", "events.prod":
+        ensure("set fullnameOverride" in refused({}, release=release), f"{release} is accepted")
+        chart.render({"fullnameOverride": "events"}, release=release)
+    chart.render({}, release="events-2026")
+
+
 def check_journal_defaults(context: Context) -> None:
     """the size of the journal's volume is checked with Quipu's default settings"""
     page, config = (ROOT / "docs/reference/config.md").read_text(), {}

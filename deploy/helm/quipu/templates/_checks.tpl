@@ -2,6 +2,10 @@
 {{- define "quipu.checks" -}}
 {{- $replicas := int .Values.replicas -}}
 
+{{- if not (include "quipu.fullname" . | regexMatch "^[a-z][-a-z0-9]*$") -}}
+{{- fail (printf "%s is not a valid name for a Service, which must start with a letter and have no dot: set fullnameOverride, or choose another release name" (include "quipu.fullname" .)) -}}
+{{- end -}}
+
 {{- if not (or .Values.tls.source .Values.insecure) -}}
 {{- fail "choose how the cluster is secured: --set tls.source=cert-manager if cert-manager is installed; --set tls.source=secret for certificates from `quipu cert` (see Security in the chart's README.md); or --set insecure=true, which lets any client that reaches a pod read and delete all data" -}}
 {{- end -}}
