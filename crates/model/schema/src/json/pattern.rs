@@ -89,6 +89,12 @@ fn rewrite(text: &str) -> String {
             continue;
         }
 
+        if let Some((bytes, replacement)) = respelling(rest, is_in_class) {
+            out += replacement;
+            rest = &rest[bytes..];
+            continue;
+        }
+
         match rest.as_bytes() {
             // This brace belongs to the escape.
             [b'\\', b'p' | b'P' | b'u', b'{', ..] => copy_bytes = 3,
@@ -109,6 +115,34 @@ fn rewrite(text: &str) -> String {
         rest = &rest[copy_bytes..];
     }
     out
+}
+
+/// If a text starts with an escape or a class that `regex_syntax` lacks, returns its length and an
+/// equivalent.
+fn respelling(text: &str, is_in_class: bool) -> Option<(usize, &'static str)> {
+    match text.as_bytes() {
+        // With a further digit it is an octal escape, which is not supported.
+        [b'\\', b'0', b'0'..=b'9', ..] => None,
+        [b'\\', b'0', ..] => Some((2, r"\x00")),
+        [b'\\', b'b', ..] if is_in_class => Some((2, r"\x08")),
+        // Other dialects read the first `]` of `[^]]` as a literal, and so does `jsonschema`.
+        [b'[', b'^', b']', rest @ ..] | [b'[', b']', rest @ ..] if closes_class(rest) => None,
+        [b'[', b'^', b']', ..] if !is_in_class => Some((3, r"[\x00-\x{10FFFF}]")),
+        [b'[', b']', ..] if !is_in_class => Some((2, r"[^\x00-\x{10FFFF}]")),
+        _ => None,
+    }
+}
+
+/// Whether the next square bracket that is not escaped is a closing one.
+fn closes_class(mut text: &[u8]) -> bool {
+    loop {
+        match text {
+            [b']', ..] => return true,
+            [] | [b'[', ..] => return false,
+            [b'\\', _, rest @ ..] => text = rest,
+            _ => text = &text[1..],
+        }
+    }
 }
 
 /// Whether a text that starts with `{` starts with a repetition such as `{2,5}`.

@@ -174,7 +174,7 @@ fn a_malformed_schema_is_reported_with_its_path() {
 }
 
 #[test]
-fn a_pattern_may_have_look_around_large_counts_and_literal_braces() {
+fn a_pattern_may_have_look_around_large_counts_and_the_literals_of_ecmascript() {
     let long = "ä".repeat(5_000);
     for (pattern, valid, invalid) in [
         (r"^(?!\s*$).+", long.as_str(), " \t"),
@@ -185,6 +185,12 @@ fn a_pattern_may_have_look_around_large_counts_and_literal_braces() {
         (r"^\p{L}{2,5000}$", &long, &format!("{long}a")),
         (r"^a\p{L}{2,500}b$", "aääb", "aäb"),
         (r"^\${{[\w-.]+}}\<$", "${{a-b.c}}<", "${a}<"),
+        (r"^[^\0]+$", "a0", "a\0"),
+        (r"^[\b]$", "\u{8}", "b"),
+        (r"^a[^]*$", "a\n]", "b"),
+        (r"^(a|b[])$", "a", "b"),
+        (r"^\[[^]*\]$", "[a]]", "[a"),
+        (r"^(?!b)[^]]+$", "a", "a]"),
     ] {
         let text = parse(&json!({"pattern": pattern})).unwrap();
         assert_eq!([json!(valid), json!(1)].map(|it| verdict(&text, &it)), ["ok"; 2], "{pattern}");
