@@ -111,6 +111,11 @@ impl Kind {
                 let lists = argument.as_object()?.iter();
                 return lists.map(|(name, it)| Some((name, Self::Names.read(it)?))).collect();
             }
+            // JSON Schema counts 2.0 as an integer. Such a number is displayed without a fraction.
+            Self::Count if argument.is_f64() => {
+                let count: u64 = argument.as_f64()?.to_string().parse().ok()?;
+                return Some(count.into());
+            }
             Self::Schema | Self::Schemas | Self::NamedSchemas => false,
             Self::Anything => true,
             Self::Array => argument.is_array(),

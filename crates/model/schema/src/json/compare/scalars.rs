@@ -83,10 +83,7 @@ fn implies(writer: &Node, keyword: &str, limit: &Value) -> bool {
         }
         "minLength" | "minItems" | "minProperties" => has_bound(keyword, at_least),
         "maxLength" | "maxItems" | "maxProperties" => has_bound(keyword, at_most),
-        "multipleOf" => {
-            let Some(written_factor) = written.and_then(Value::as_u64) else { return false };
-            limit.as_u64().is_some_and(|factor| written_factor.is_multiple_of(factor))
-        }
+        "multipleOf" => written.and_then(|number| is_multiple(number, limit)) == Some(true),
         "format" => {
             let Some(written_range) = written.and_then(format_range) else { return false };
             let Some(read_range) = format_range(limit) else { return false };
@@ -106,6 +103,30 @@ fn compare_numbers(left: &Value, right: &Value) -> Option<Ordering> {
     let left = left.as_f64()?;
     let right = right.as_f64()?;
     left.partial_cmp(&right).filter(|order| order.is_ne() || left.abs() < EXACT_INTEGER_MAX)
+}
+
+/// Divides two positive numbers as decimals, as validation does: in binary, 0.1 is no multiple of
+/// 0.01. `None` if they have too many digits.
+fn is_multiple(number: &Value, factor: &Value) -> Option<bool> {
+    let (number, number_places) = decimal(number)?;
+    let (factor, factor_places) = decimal(factor)?;
+
+    let places = number_places.max(factor_places);
+    let number = number.checked_mul(10_u128.checked_pow(places - number_places)?)?;
+    let factor = factor.checked_mul(10_u128.checked_pow(places - factor_places)?)?;
+    Some(number.is_multiple_of(factor))
+}
+
+/// The digits of a positive number, and how many of them follow the decimal point.
+fn decimal(number: &Value) -> Option<(u128, u32)> {
+    if let Some(integer) = number.as_u64() {
+        return Some((integer.into(), 0));
+    }
+
+    let text = number.as_f64().filter(|float| *float < EXACT_INTEGER_MAX)?.to_string();
+    let places = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let digits: u128 = text.replace('.', "").parse().ok()?;
+    Some((digits, u32::try_from(places).ok()?))
 }
 
 /// The range of a numeric format that schemars or OpenAPI writes.

@@ -154,6 +154,40 @@ fn a_wider_schema_reads_a_narrower_one_but_not_the_reverse() {
 }
 
 #[test]
+fn factors_are_compared_as_decimals() {
+    for (old, new, is_compatible) in [
+        (json!(0.1), json!(0.01), true),
+        (json!(0.3), json!(0.1), true),
+        (json!(10.0), json!(5.0), true),
+        (json!(5), json!(5.0), true),
+        (json!(1), json!(0.25), true),
+        (json!(0.01), json!(0.1), false),
+        (json!(1), json!(0.3), false),
+        (json!(1e-300), json!(1), false),
+    ] {
+        let old = json!({"multipleOf": old});
+        let new = json!({"multipleOf": new});
+        let found = findings(&old, &new, Backward, Strict);
+        assert_eq!(found.is_empty(), is_compatible, "{old} to {new}");
+    }
+}
+
+#[test]
+fn a_count_may_have_a_fraction_of_zero() {
+    for keyword in
+        ["minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties"]
+    {
+        for direction in [Backward, Forward] {
+            let found = findings(&json!({keyword: 2}), &json!({keyword: 2.0}), direction, Strict);
+            assert_eq!(found, [""; 0], "{keyword}");
+        }
+        for invalid in [2.5, -2.0] {
+            assert!(parse(&json!({keyword: invalid})).is_err(), "{keyword}: {invalid}");
+        }
+    }
+}
+
+#[test]
 fn a_change_that_cannot_be_checked_is_a_finding_and_its_unchanged_neighbours_are_not() {
     let (a, b) = (json!({"required": ["a"]}), json!({"required": ["b"]}));
     for (old, new, kind) in [
