@@ -66,7 +66,7 @@ const REJECTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The startup phase that a member reports while it registers.
 const NO_MAJORITY: &str = "waiting for a majority of the metadata group";
 
-/// The dependencies needed to start the metadata subsystem. The peer listener is already serving.
+/// The dependencies needed to start the metadata subsystem.
 #[derive(Debug)]
 pub struct Bootstrap {
     /// The identity of the data directory.
@@ -102,12 +102,19 @@ impl Bootstrap {
     /// Joins or forms the cluster. Resolves once the node is registered and its local image shows
     /// the registration. `progress` is called with what the node is currently waiting for.
     ///
+    /// `serve_peers` must start the peer listener. It is called once the admission policy is
+    /// installed. An earlier listener would reject founders, and accept removed nodes.
+    ///
     /// Waits without a timeout for the other nodes and for a quorum. Dropping the future leaves the
     /// Raft group open; [`Consensus::shutdown`] closes it.
     ///
     /// # Errors
     /// Fails only when an operator must intervene. Each message says what to do.
-    pub async fn run(self, progress: impl Fn(&str) + Sync) -> Result<Metadata, BootstrapError> {
+    pub async fn run(
+        self,
+        serve_peers: impl FnOnce(),
+        progress: impl Fn(&str) + Sync,
+    ) -> Result<Metadata, BootstrapError> {
         let mut phase = Phase::new(&progress);
         let Self { identity, consensus, journal, machine, images, clock, tasks, settings } = self;
 
@@ -118,6 +125,7 @@ impl Bootstrap {
         let metadata = Metadata::new(images.clone(), Arc::clone(&consensus), clock.clone());
         rebuild::serve(&consensus, &metadata, &clock);
         introduction::serve(&consensus, &identity, &metadata, &clock, &settings);
+        serve_peers();
 
         let mut node =
             Node { identity, consensus, clock, settings, rejected_since: BTreeMap::new() };

@@ -148,7 +148,6 @@ pub(crate) async fn start(
 
     progress.enter("joining the peers");
     let consensus = start_consensus(config, &security, clock, tasks, peer_identity, &local.images);
-    serve_peers(&consensus, ports.peer, tasks);
     service_manager::notify_ready();
 
     let gauge = DiskGauge {
@@ -171,7 +170,8 @@ pub(crate) async fn start(
         tasks: tasks.clone(),
         settings: bootstrap_settings(config),
     };
-    let metadata = bootstrap.run(|phase| progress.enter(phase)).await?;
+    let serve = || serve_peers(&consensus, ports.peer, tasks);
+    let metadata = bootstrap.run(serve, |phase| progress.enter(phase)).await?;
 
     let kafka_addresses = kafka::addresses(&ports.kafka);
     let publishing = metadata.clone().advertise_kafka(id, kafka_addresses.clone(), clock.clone());

@@ -68,9 +68,14 @@ impl Site {
 
     /// Starts a node; resolves once it is registered.
     pub(crate) async fn start(&self, node: usize) -> Result<Node, BootstrapError> {
-        let parts = Parts::open(self.dirs[node - 1].path(), node, self).await;
+        let parts = Parts::open(self.dirs[node - 1].path(), node, self);
         let Parts { bootstrap, consensus, clock, journal, tasks } = parts;
-        match bootstrap.run(|_| {}).await {
+        let listener = TcpListener::bind(&self.addresses[node - 1]).await.unwrap();
+        let serve = || {
+            let serving = quipu_consensus::serve_peers(Arc::clone(&consensus), listener);
+            tasks.spawn("peers", OnExit::StopNode, async move { serving.await.unwrap() });
+        };
+        match bootstrap.run(serve, |_| {}).await {
             Ok(metadata) => Ok(Node { metadata, consensus, clock, journal, tasks }),
             Err(error) => {
                 consensus.shutdown().await;
@@ -118,7 +123,7 @@ struct Parts {
 }
 
 impl Parts {
-    async fn open(dir: &Path, node: usize, site: &Site) -> Self {
+    fn open(dir: &Path, node: usize, site: &Site) -> Self {
         let (fatal, _) = Fatal::new();
         let tasks = TaskGroup::root(&format!("node-{node}"), fatal.clone());
         let clock = Clock::system();
@@ -136,9 +141,6 @@ impl Parts {
         let addresses = Arc::new(Addresses::new(&settings.bootstrap, images.clone()));
         let peer = identity.peer_identity();
         let consensus = Consensus::new(Config::default(), peer, addresses, clock.clone(), &tasks);
-        let listener = TcpListener::bind(&site.addresses[node - 1]).await.unwrap();
-        let serving = quipu_consensus::serve_peers(Arc::clone(&consensus), listener);
-        tasks.spawn("peers", OnExit::StopNode, async move { serving.await.unwrap() });
         let bootstrap = Bootstrap {
             identity,
             consensus: Arc::clone(&consensus),
