@@ -150,7 +150,9 @@ impl Bootstrap {
         };
         tasks.spawn("controller", OnExit::StopNode, controller.run());
 
-        node.register(&metadata, &mut phase).await?;
+        if let Err(error) = node.register(&metadata, &mut phase).await {
+            return Err(node.record_removal(error).await);
+        }
         node.warn_about_ignored_settings(&images.image());
         if node.identity.is_rebuilt() {
             phase.enter("waiting for the metadata of the cluster".to_owned());
@@ -170,6 +172,7 @@ impl Bootstrap {
         let fatal = tasks.fatal().clone();
         tasks.spawn("rejections", OnExit::StopNode, async move {
             let error = node.wait_for_permanent_rejection(&images).await;
+            let error = node.record_removal(error).await;
             fatal.stop(stop_reason(&error));
         });
         Ok(metadata)
@@ -279,13 +282,30 @@ impl Node {
     /// startup. For example, the data directory of a member of a larger cluster may have been
     /// replaced with the directory of a single-node cluster. The node then starts serving without
     /// contacting any peer.
-    async fn wait_for_permanent_rejection(mut self, images: &Images) -> BootstrapError {
+    async fn wait_for_permanent_rejection(&mut self, images: &Images) -> BootstrapError {
         loop {
             tokio::time::sleep(REJECTION_CHECK_INTERVAL).await;
             if let Err(rejected) = self.check_rejections(NodeStage::Serving, &images.image()) {
                 return rejected;
             }
         }
+    }
+
+    /// If `error` reports a removal and the node may join again, records the removal for the next
+    /// [`Enrolment`]. Returns the error to report.
+    async fn record_removal(&self, error: BootstrapError) -> BootstrapError {
+        if !self.settings.rejoins || !error.is_removal() {
+            return error;
+        }
+
+        // A failure must not replace the error: a serving node would exit instead of staying idle,
+        // and its restart would undo the removal.
+        let identity = self.identity.clone();
+        let recorded = tokio::task::spawn_blocking(move || identity.note_removed()).await;
+        if let Ok(Err(error)) = recorded {
+            tracing::warn!(%error, "the removal of this node could not be recorded");
+        }
+        BootstrapError::Removed { node: self.identity.node() }
     }
 
     /// Fails when too many of the current cluster nodes keep rejecting this node. One rejection is
@@ -347,7 +367,7 @@ impl Node {
 }
 
 fn stop_reason(error: &BootstrapError) -> StopReason {
-    if matches!(error, BootstrapError::RejectedByPeer { why, .. } if why.is_removal()) {
+    if error.is_removal() {
         StopReason::Removed(error.to_string())
     } else {
         StopReason::Failed(error.to_string())

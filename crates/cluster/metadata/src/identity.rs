@@ -178,6 +178,16 @@ impl Identity {
         self.change(|file| file.address = Some(address))
     }
 
+    /// Whether peers have reported that the node was removed.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.file().removed
+    }
+
+    /// Durably records that peers have reported the node's removal. Blocks.
+    pub(crate) fn note_removed(&self) -> Result<(), IdentityError> {
+        self.change(|file| file.removed = true)
+    }
+
     /// The node; [`NodeId::UNASSIGNED`] until it has an id.
     #[must_use]
     pub fn node(&self) -> NodeId {
@@ -235,7 +245,11 @@ impl Identity {
     /// # Errors
     /// Fails on a disk error. The earlier starts are then kept.
     pub fn note_registered(&self) -> Result<(), IdentityError> {
-        self.change(|file| file.starts.note_registered(file.incarnation))
+        self.change(|file| {
+            file.starts.note_registered(file.incarnation);
+            // A cluster registers no node that it has removed.
+            file.removed = false;
+        })
     }
 
     /// The cluster's finalized format level, as recorded in this directory.

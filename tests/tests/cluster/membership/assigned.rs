@@ -80,6 +80,16 @@ async fn crash_at(cluster: &mut Cluster, place: u64, point: &str) -> Result<()> 
     Ok(())
 }
 
+/// Starts the third node, and lets its peers respond only once it waits for `reason`.
+async fn start_with_late_peers(cluster: &mut Cluster, reason: &str) -> Result<()> {
+    cluster.node(1).pause()?;
+    cluster.node(2).pause()?;
+    cluster.node(3).start()?;
+    unready(cluster, 3, reason).await?;
+    cluster.node(1).resume()?;
+    cluster.node(2).resume()
+}
+
 async fn end(cluster: Cluster, client: &Client) -> Result<()> {
     ensure!(read_all(client, TOPIC).await?.len() == usize::try_from(EVENTS)?, "events were lost");
     cluster.end();
@@ -190,6 +200,28 @@ async fn a_removed_node_is_idle_until_it_restarts_with_rejoin() -> Result<()> {
     node.start()?;
     ensure!(!node.wait_exit(WAIT).await?.success());
     node.set_flag("cluster.rejoin=true");
+    start_with_late_peers(&mut cluster, "this node was removed; waiting").await?;
+    settle(&mut cluster, &[1, 2, 4]).await?;
+    end(cluster, &client).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a removal takes 10 s to count as permanent"]
+async fn a_node_that_learns_of_its_removal_while_it_starts_exits_only_once() -> Result<()> {
+    // Without `cluster.rejoin`, the node does not record its removal.
+    let (mut cluster, client) = filled(3).await?;
+    cluster.node(3).kill()?;
+    cluster.node(3).set_flag("cluster.rejoin=false");
+    settle(&mut cluster, &[1, 2, 3]).await?;
+    client.admin().change_node(NodeId::new(3), NodeChange::Shrink).await?;
+    cluster.node(3).wait_exit(WAIT).await?;
+
+    cluster.node(3).set_flag("cluster.rejoin=true");
+    start_with_late_peers(&mut cluster, "waiting for a majority").await?;
+    cluster.node(3).wait_exit(WAIT).await?;
+    super::logged(cluster.node(3), "at its next start it joins as a new node").await?;
+
+    start_with_late_peers(&mut cluster, "this node was removed; waiting").await?;
     settle(&mut cluster, &[1, 2, 4]).await?;
     end(cluster, &client).await
 }

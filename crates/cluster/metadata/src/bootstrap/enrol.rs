@@ -103,7 +103,8 @@ impl Enrolment {
     }
 
     /// Resolves once the data directory records a node id. A member sends one round of requests. Any
-    /// other node waits without a timeout, and calls `progress` with the reason.
+    /// other node, including one that has recorded its removal, waits without a timeout, and calls
+    /// `progress` with the reason.
     ///
     /// # Errors
     /// Fails if the node was removed and may not join again, or on a disk error.
@@ -116,6 +117,9 @@ impl Enrolment {
             let address = self.settings.address_peer.clone();
             if let Some(cluster) = self.removed_by(&responses)? {
                 self.change_identity(move |identity| identity.renew(cluster)).await?;
+            } else if identity.is_removed() && self.settings.rejoins {
+                // Only an introduction shows whether the node was expelled.
+                phase.enter(unconfirmed_removal(&responses));
             } else if identity.is_member() {
                 self.check_place()?;
                 self.change_identity(|identity| identity.note_address(address)).await?;
@@ -281,14 +285,33 @@ impl Enrolment {
         while let Some((address, response)) = pending.next().await {
             if let Ok(Introduction { cluster: Some(cluster), has_majority, .. }) = &response {
                 self.contact.has_seen_cluster.store(true, Ordering::Relaxed);
-                // The restart of a member must not wait for the nodes that are down.
-                if *has_majority && *cluster == self.identity.cluster() {
+                // The restart of a member must not wait for the nodes that are down. A removed node
+                // needs all responses, because the first may be from a member with old metadata.
+                if *has_majority
+                    && *cluster == self.identity.cluster()
+                    && !self.identity.is_removed()
+                {
                     pending.clear();
                 }
             }
             responses.insert(address, response);
         }
         responses
+    }
+}
+
+/// The reason to wait for a node that has recorded its removal, if no response confirms it.
+fn unconfirmed_removal(responses: &Responses) -> String {
+    let waiting = "this node was removed; waiting for a member to confirm that it may join again";
+    match responses.values().flatten().find(|other| other.has_majority) {
+        Some(Introduction { address, .. }) => format!(
+            "{waiting}, but {address} has no record of the removal: if its cluster was restored \
+             or replaced, restore this data directory from the same copy, or empty it"
+        ),
+        None => format!(
+            "{waiting}: start the other nodes, or add a running member to cluster.join; if they \
+             were restored, restore this data directory from the same copy"
+        ),
     }
 }
 

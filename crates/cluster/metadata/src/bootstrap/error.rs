@@ -20,6 +20,15 @@ pub enum BootstrapError {
         /// The reason that the peer gave.
         why: Rejection,
     },
+    /// This node was removed, and has `cluster.rejoin`.
+    #[error(
+        "node {node} was removed from the cluster: at its next start it joins as a new node, \
+         unless it was expelled"
+    )]
+    Removed {
+        /// The id that was removed.
+        node: NodeId,
+    },
     /// Another process is running as this node.
     #[error("{why}")]
     Duplicate {
@@ -80,4 +89,12 @@ pub enum BootstrapError {
     /// The node is shutting down.
     #[error("the node is shutting down")]
     Stopping,
+}
+
+impl BootstrapError {
+    /// Whether the error reports that this node was removed or expelled.
+    pub(super) fn is_removal(&self) -> bool {
+        matches!(self, Self::Removed { .. } | Self::Refused(Refusal::NodeRemoved { .. }))
+            || matches!(self, Self::RejectedByPeer { why, .. } if why.is_removal())
+    }
 }

@@ -48,6 +48,9 @@ pub(super) struct VersionFile {
     /// The peer address of a node without a configured id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) address: Option<String>,
+    /// Whether peers have reported that the node was removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) removed: bool,
 }
 
 /// The fields common to all formats.
@@ -75,6 +78,7 @@ impl VersionFile {
             rebuild: None,
             recovering: None,
             address: None,
+            removed: false,
         }
     }
 

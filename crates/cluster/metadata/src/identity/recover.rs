@@ -87,6 +87,7 @@ impl Identity {
             file.cluster = cluster;
             file.founders = founders;
             file.recovering = None;
+            file.removed = false;
         })
     }
 

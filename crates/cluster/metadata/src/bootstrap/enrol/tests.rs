@@ -1,6 +1,11 @@
+use futures::FutureExt;
+use parking_lot::Mutex;
+use quipu_consensus::Config;
+use quipu_runtime::{Fatal, TaskGroup};
 use quipu_types::DirectoryId;
 
 use super::*;
+use crate::{Addresses, Images};
 
 /// An empty node. The first three pods are listed.
 fn empty(pod: u8) -> Introduction {
@@ -69,4 +74,44 @@ fn a_node_does_not_guess_which_cluster_is_its_own() {
         let other = Introduction { join: vec![name.to_owned()], ..member(1, 9) };
         assert_eq!(check_related(&settings, other).is_ok(), is_related);
     }
+}
+
+#[tokio::test]
+async fn a_node_that_has_recorded_its_removal_does_not_start_under_its_old_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let identity = Identity::open(quipu_disk::real(), dir.path(), NodeId::new(3), None).unwrap();
+    identity.adopt_cluster(ClusterId::from_bytes([9; 16]), founders()).unwrap();
+    identity.note_removed().unwrap();
+
+    let (fatal, _) = Fatal::new();
+    let tasks = TaskGroup::root("node", fatal);
+    let clock = Clock::system();
+    let settings = Settings { rejoins: true, ..Settings::default() };
+    let peer = PeerIdentity { node: NodeId::UNASSIGNED, ..identity.peer_identity() };
+    let addresses = Arc::new(Addresses::new(&settings.bootstrap, Images::default()));
+    let consensus = Consensus::new(Config::default(), peer, addresses, clock.clone(), &tasks);
+    let enrolment = Enrolment::new(identity, consensus, clock, settings);
+
+    // There is no address to query, so one poll completes a round without a response.
+    let phases = Mutex::new(Vec::new());
+    let report = |phase: &str| phases.lock().push(phase.to_owned());
+    assert!(enrolment.run(report).now_or_never().is_none());
+    assert_eq!(*phases.lock(), [unconfirmed_removal(&Responses::new())]);
+}
+
+#[test]
+fn a_removed_node_names_the_member_that_has_no_record_of_the_removal() {
+    let reason = unconfirmed_removal(&responses([empty(1), member(2, 9)]));
+    assert!(reason.contains("pod-2:1 has no record of the removal"), "{reason}");
+}
+
+#[test]
+fn a_registration_clears_a_recorded_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Identity::open(quipu_disk::real(), dir.path(), NodeId::new(3), None).unwrap();
+    open().note_removed().unwrap();
+    assert!(open().is_removed());
+
+    open().note_registered().unwrap();
+    assert!(!open().is_removed());
 }
