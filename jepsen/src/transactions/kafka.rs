@@ -242,8 +242,7 @@ fn decode(place: Place, from: u64, mut bytes: Bytes) -> Result<CommittedRead> {
         let length = BatchHeader::LENGTH_PREFIX_BYTES + usize::try_from(header.batch_length)?;
         let batch = bytes.split_to(length.min(bytes.len()));
         read.next = header.end_offset().get();
-        // The node sends an aborted batch without its records.
-        if header.is_control() || header.record_count == 0 {
+        if header.is_control() {
             continue;
         }
         for record in ValidatedBatch::parse(batch)?.records()? {

@@ -76,7 +76,6 @@ async fn stage(
 async fn read(kafka: &mut KafkaConnection, isolation_level: i8) -> Result<String> {
     let fetched = fetch(kafka, FetchRequest { isolation_level, ..fetch_request(TOPIC, 0) }).await?;
     let mut text = Vec::new();
-    // An empty batch has a count of 0, which only the header's decoder accepts.
     let mut rest = bytes::Bytes::from(fetched.records.0.concat());
     ensure!(fetched.error_code == KafkaError::None, "{fetched:?}");
     while let Some(header) = BatchHeader::decode(&rest) {
@@ -84,7 +83,7 @@ async fn read(kafka: &mut KafkaConnection, isolation_level: i8) -> Result<String
         let bytes = rest.split_to(length);
         if header.is_control() {
             text.push(b'|');
-        } else if header.record_count > 0 {
+        } else {
             let batch = ValidatedBatch::parse(bytes)?;
             for record in batch.records_of(batch.section()) {
                 text.extend(record?.1.value.unwrap_or_default());

@@ -2,8 +2,8 @@
 //!
 //! Quipu's compaction leaves a placeholder for each removed record. Kafka clients would return it
 //! as a record without key and value, so such a batch is rewritten as Kafka's log cleaner leaves
-//! it. A batch without any record is sent with a count of 0, and clients advance past its last
-//! offset (KAFKA-5443). A committed reader gets an aborted batch in the same form.
+//! it. A batch without any record, such as an aborted one for a committed reader, is never sent.
+//! docs/adr/2027-01-01-no-empty-batches-for-kafka.md says what each client would do with it.
 
 use std::error::Error;
 
@@ -12,12 +12,21 @@ use quipu_compression::{compress, decompress};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::transaction::{Enlistment, TransactionKey, TransactionResult};
-use quipu_types::{LeaderEpoch, ProducerEpoch, ProducerId, ShardId};
+use quipu_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, ShardId};
 
 /// A stored batch cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot remove the gaps of a compacted batch: {0}")]
 pub struct GapsError(Box<dyn Error + Send + Sync>);
+
+/// What a client does with the transaction markers that it fetches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MarkerHandling {
+    /// It skips them, as the protocol requires.
+    Skips,
+    /// It delivers them to the application as records, as kafka-go does.
+    Delivers,
+}
 
 /// Whether any of the stored batches has gaps. Each buffer holds whole batches.
 #[must_use]
@@ -25,54 +34,88 @@ pub fn has_gaps(buffers: &[Bytes]) -> bool {
     buffers.iter().flat_map(batches).any(|(header, _)| header.has_gaps())
 }
 
-/// Returns the stored batches without gaps. Batches that have no gaps are not copied.
+/// Returns the batches of a fetch at the offset `from` without gaps. Batches that have no gaps are
+/// not copied, and those that have no record at or after `from` are omitted. If the last batch is
+/// omitted, a marker that the application does not see lets the client advance.
 ///
 /// `budget_bytes` is the number of decompressed bytes that may still be rewritten. Once it is 0,
 /// the result ends before the next batch with gaps, and the client fetches the rest later.
 ///
 /// # Errors
 /// [`GapsError`] if a batch with gaps is damaged.
-pub fn remove_gaps(buffers: &[Bytes], budget_bytes: &mut usize) -> Result<Vec<Bytes>, GapsError> {
+pub fn remove_gaps(
+    buffers: &[Bytes],
+    from: Offset,
+    markers: MarkerHandling,
+    budget_bytes: &mut usize,
+) -> Result<Vec<Bytes>, GapsError> {
     let mut parts = Vec::new();
-    let mut last_header = None;
+    let mut omitted_last = None;
     for (header, bytes) in buffers.iter().flat_map(batches) {
-        if !header.has_gaps() {
-            parts.push(bytes);
+        let part = if !header.has_gaps() {
+            Some(bytes)
+        } else if header.is_empty() {
+            None
         } else if *budget_bytes == 0 {
             break;
         } else {
-            parts.push(rewrite(bytes, budget_bytes).map_err(GapsError)?);
-        }
-        last_header = Some(header);
+            rewrite(bytes, from, budget_bytes).map_err(GapsError)?
+        };
+        omitted_last = part.is_none().then_some(header);
+        parts.extend(part);
     }
 
-    if let Some(empty) = last_header.filter(BatchHeader::is_empty) {
-        parts.pop();
-        parts.push(marker_for(&empty));
+    let Some(omitted) = omitted_last else { return Ok(parts) };
+    match markers {
+        MarkerHandling::Skips => parts.push(marker_before(omitted.end_offset(), &omitted)),
+        // The client drops a record below its fetch offset, and continues after that record's batch.
+        MarkerHandling::Delivers if parts.is_empty() => parts.push(marker_before(from, &omitted)),
+        // After other records, such a marker could move the client back. Its next fetch gets one.
+        MarkerHandling::Delivers => {}
     }
     Ok(parts)
 }
 
-/// An abort marker at the last offset of an empty batch, which replaces that batch at the end of a
-/// response. If a response has only empty batches, KafkaJS fetches them again forever, and librdkafka
-/// doubles its fetch size until it reports an error. The marker affects no other batch, because a
-/// response lists no aborted transactions.
-fn marker_for(empty: &BatchHeader) -> Bytes {
+/// A batch that has an abort marker at the offset before `offset`, and extends to the end of
+/// `omitted`. The marker affects no other batch, because a response lists no aborted transactions.
+fn marker_before(offset: Offset, omitted: &BatchHeader) -> Bytes {
     // The marker ends no transaction, so its producer, epoch and coordinator are arbitrary.
     let key = TransactionKey { producer: ProducerId::new(0), number: 0 };
     let enlistment = Enlistment { key, epoch: ProducerEpoch::new(0), coordinator: ShardId::new(0) };
     let marker =
-        ValidatedBatch::marker(enlistment, TransactionResult::Abort, empty.max_timestamp, &[]);
-    let last_offset = empty.base_offset.plus(empty.last_offset_delta.unsigned_abs().into());
-    let prefix = marker.stamped_prefix(last_offset, empty.leader_epoch);
-    [&prefix[..], &marker.bytes()[prefix.len()..]].concat().into()
+        ValidatedBatch::marker(enlistment, TransactionResult::Abort, omitted.max_timestamp, &[]);
+
+    let further_offsets = omitted.end_offset().get().saturating_sub(offset.get());
+    let header = BatchHeader {
+        // Offsets are signed on the wire, where the one before 0 is -1.
+        base_offset: Offset::new(offset.get().wrapping_sub(1)),
+        // A longer range takes several fetches.
+        last_offset_delta: i32::try_from(further_offsets).unwrap_or(i32::MAX),
+        leader_epoch: omitted.leader_epoch,
+        ..*marker.header()
+    };
+    let mut bytes = marker.bytes().to_vec();
+    header.seal(&mut bytes);
+    bytes.into()
 }
 
-fn rewrite(bytes: Bytes, budget_bytes: &mut usize) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+/// Returns a batch without its gaps, or `None` if all its records are below `from`.
+fn rewrite(
+    bytes: Bytes,
+    from: Offset,
+    budget_bytes: &mut usize,
+) -> Result<Option<Bytes>, Box<dyn Error + Send + Sync>> {
     let batch = ValidatedBatch::parse(bytes)?;
     let section = decompress(batch.codec(), &batch.section(), DECOMPRESSED_BYTES_MAX)?;
     *budget_bytes = budget_bytes.saturating_sub(section.len());
-    batch.without_gaps(&section, |kept_records| Ok(compress(batch.codec(), kept_records)?))
+
+    let mut records = batch.records_of(section.clone());
+    if records.all(|record| record.is_ok_and(|(offset, _)| offset < from)) {
+        return Ok(None);
+    }
+    batch
+        .without_gaps(&section, |kept_records| Ok(compress(batch.codec(), kept_records)?))
+        .map(Some)
 }
 
 /// Returns a copy of stored batches with another leader epoch, which their checksums do not cover.
@@ -103,8 +146,8 @@ fn batches(buffer: &Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> + use<>
 #[cfg(test)]
 mod tests {
     use kafka_protocol::records::RecordBatchDecoder;
+    use quipu_types::TimestampMs;
     use quipu_types::record::{BatchBuilder, Codec, HEADER_BYTES, Record};
-    use quipu_types::{Offset, TimestampMs};
 
     use super::*;
 
@@ -122,15 +165,38 @@ mod tests {
     }
 
     fn sent(stored: &[Bytes], mut budget: usize) -> Vec<Bytes> {
-        remove_gaps(&[stored.concat().into()], &mut budget).unwrap()
+        remove_gaps(&[stored.concat().into()], Offset::ZERO, MarkerHandling::Skips, &mut budget)
+            .unwrap()
+    }
+
+    /// Describes the response from a log of [`compacted`] batches. Each batch is shown as the
+    /// offsets of its records, and the offset at which a client continues.
+    fn response(log: &[&[u64]], from: u64, markers: MarkerHandling) -> String {
+        let mut stored = Vec::new();
+        for (kept, index) in log.iter().zip(0_u64..) {
+            let mut batch = compacted(kept, Codec::None).to_vec();
+            batch[..8].copy_from_slice(&(6 * index).to_be_bytes());
+            stored.push(Bytes::from(batch));
+        }
+
+        let mut budget = usize::MAX;
+        let mut shown = Vec::new();
+        for mut batch in remove_gaps(&stored, Offset::new(from), markers, &mut budget).unwrap() {
+            let header = BatchHeader::decode(&batch).unwrap();
+            let kind = if header.is_control() { "marker " } else { "" };
+            let base = header.base_offset.get().cast_signed();
+            let end = base + i64::from(header.last_offset_delta) + 1;
+            let records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
+            let offsets: Vec<i64> = records.iter().map(|it| it.offset).collect();
+            shown.push(format!("{kind}{offsets:?} to {end}"));
+        }
+        shown.join(", ")
     }
 
     #[test]
     fn an_independent_decoder_finds_only_the_kept_records_at_their_offsets() {
-        for kept in [&[1, 4][..], &[5], &[0], &[]] {
-            let mut batch =
-                sent(&[compacted(kept, Codec::None), compacted(&[0], Codec::None)], 1 << 20)
-                    .remove(0);
+        for kept in [&[1, 4][..], &[5], &[0]] {
+            let mut batch = sent(&[compacted(kept, Codec::None)], 1 << 20).remove(0);
             let header = BatchHeader::decode(&batch).unwrap();
             assert_eq!((header.last_offset_delta, header.attributes), (5, 0));
             let records = RecordBatchDecoder::decode(&mut batch).unwrap().records;
@@ -145,13 +211,28 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_batch_at_the_end_becomes_an_abort_marker_at_its_last_offset() {
-        let mut parts = sent(&[compacted(&[], Codec::None), compacted(&[], Codec::None)], 1);
-        let counts = parts.iter().map(|it| BatchHeader::decode(it).unwrap().record_count);
-        assert_eq!(counts.collect::<Vec<_>>(), [0, 1]);
-        let marker = RecordBatchDecoder::decode(&mut parts[1]).unwrap().records.remove(0);
-        assert_eq!((marker.control, marker.offset), (true, 5));
-        assert_eq!(marker.key.unwrap(), [0; 4][..]);
+    fn a_batch_without_requested_records_is_omitted() {
+        for markers in [MarkerHandling::Skips, MarkerHandling::Delivers] {
+            assert_eq!(response(&[&[], &[], &[1]], 0, markers), "[13] to 18");
+            assert_eq!(response(&[&[1], &[], &[], &[1]], 1, markers), "[1] to 6, [19] to 24");
+            assert_eq!(response(&[&[1], &[1]], 2, markers), "[7] to 12");
+        }
+    }
+
+    #[test]
+    fn a_client_that_skips_markers_gets_one_at_the_last_omitted_offset() {
+        let markers = MarkerHandling::Skips;
+        assert_eq!(response(&[&[], &[]], 0, markers), "marker [11] to 12");
+        assert_eq!(response(&[&[1]], 2, markers), "marker [5] to 6");
+        assert_eq!(response(&[&[1], &[], &[]], 0, markers), "[1] to 6, marker [17] to 18");
+    }
+
+    #[test]
+    fn a_client_that_delivers_markers_gets_one_only_alone_and_below_its_offset() {
+        let markers = MarkerHandling::Delivers;
+        assert_eq!(response(&[&[], &[]], 0, markers), "marker [-1] to 12");
+        assert_eq!(response(&[&[1]], 2, markers), "marker [1] to 6");
+        assert_eq!(response(&[&[1], &[], &[]], 0, markers), "[1] to 6");
     }
 
     #[test]

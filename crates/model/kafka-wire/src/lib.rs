@@ -33,7 +33,7 @@ pub use error::DecodeError;
 pub use error_code::KafkaError;
 pub use field::Records;
 pub use frame::{Frame, FrameError, check_frame, frame_length};
-pub use gaps::{GapsError, has_gaps, remove_gaps, with_epoch};
+pub use gaps::{GapsError, MarkerHandling, has_gaps, remove_gaps, with_epoch};
 pub use header::RequestHeader;
 pub use reader::{DECODED_BYTES_MAX, EXPANSION_MAX};
 pub use uuid::Uuid;

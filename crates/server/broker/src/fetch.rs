@@ -56,8 +56,8 @@ pub struct FetchCommand {
     /// one entry per position, in order. Kafka clients require this.
     pub lists_all: bool,
     /// Whether to keep waiting while the batches that were read may have no record at or after the
-    /// requested offset, as happens after compaction. KafkaJS does not advance past those batches,
-    /// and would repeat its request without a pause.
+    /// requested offset, as happens after compaction. A Kafka client that does not advance past
+    /// those batches would repeat its request without a pause.
     pub waits_for_records: bool,
     pub isolation: Isolation,
 }

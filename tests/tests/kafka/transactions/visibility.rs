@@ -48,6 +48,15 @@ async fn a_committed_reader_stops_at_an_open_transaction_and_skips_an_aborted_on
     let aborted = fetch(kafka, from(5)).await?;
     let marker = ValidatedBatch::parse(aborted.records.0.concat().into())?;
     ensure!(marker.header().is_control() && marker.header().base_offset.get() == 5, "{marker:?}");
+
+    // kafka-go, which sends the first pair of versions, would deliver a marker at its offset.
+    for (api_versions_version, fetch_version, offset) in [(0, 10, 4), (0, 11, 5), (2, 10, 5)] {
+        kafka.call(api_versions_version, ApiVersionsRequest::default()).await?;
+        let response = kafka.call(fetch_version, from(5)).await?;
+        let bytes = response.responses[0].partitions[0].records.0.concat();
+        let found = BatchHeader::decode(&bytes).map(|header| header.base_offset.get());
+        ensure!(found == Some(offset), "{found:?} for {api_versions_version} and {fetch_version}");
+    }
     Ok(())
 }
 

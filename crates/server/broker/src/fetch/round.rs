@@ -227,7 +227,7 @@ impl<R: Readable> Reader<R> {
     }
 
     /// Reads until a batch has records, even beyond `bytes_max`, and returns the bytes read.
-    /// KafkaJS does not advance past a response that has only batches without records.
+    /// The client would otherwise need a round trip for each read that has no records.
     fn read_until_records(&mut self, bytes_max: usize) -> Result<usize, FetchError> {
         let must_return_batch = true;
         let mut bytes_read = 0;

@@ -41,6 +41,8 @@ pub(super) struct Session<'a> {
     /// one. This is set only for the Java client.
     sends_epochs: bool,
     is_librdkafka: bool,
+    /// The version of the client's latest ApiVersions request.
+    api_versions_version: Option<i16>,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
     /// Set for a client to which Metadata lists absent nodes at this node's address. The watch
@@ -123,6 +125,7 @@ impl<'a> Session<'a> {
             fetch_quota: None,
             sends_epochs: false,
             is_librdkafka: false,
+            api_versions_version: None,
             closing: None,
             stand_ins_ended: None,
         }
@@ -191,6 +194,7 @@ impl<'a> Session<'a> {
         self.log.log_software(call.peer, request);
         self.sends_epochs = request.client_software_name == metadata::JAVA;
         self.is_librdkafka = metadata::is_librdkafka(request);
+        self.api_versions_version = Some(call.version);
         self.stand_ins_ended = if metadata::needs_stand_ins(call.client_id, request) {
             Some(call.caller.broker().stand_ins_ended())
         } else {
@@ -221,10 +225,11 @@ impl<'a> Session<'a> {
                 response.into()
             }
             Request::Fetch(request) => {
+                let markers = fetch::marker_handling(self.api_versions_version, call.version);
                 let quota =
                     self.fetch_quota.get_or_insert_with(|| call.caller.fetch_share(call.peer));
                 let (response, fetch_permit) =
-                    fetch::handle(call, quota, request, self.sends_epochs).await;
+                    fetch::handle(call, quota, request, self.sends_epochs, markers).await;
                 *permit = fetch_permit;
                 response.into()
             }

@@ -13,7 +13,7 @@ use quipu_broker::fetch::{
 use quipu_kafka_wire::api::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };
-use quipu_kafka_wire::{KafkaError, Records, has_gaps, remove_gaps, with_epoch};
+use quipu_kafka_wire::{KafkaError, MarkerHandling, Records, has_gaps, remove_gaps, with_epoch};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::record::Codec;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
@@ -41,6 +41,18 @@ static REWRITES: Semaphore = Semaphore::const_new(2);
 /// The result for one partition.
 type Batches = Result<FetchedBatches, KafkaError>;
 
+/// Recognizes the reader of kafka-go by its versions of ApiVersions and Fetch, which no other
+/// tested client combines. It sends no software name, and applications replace its client id.
+pub(super) const fn marker_handling(
+    api_versions_version: Option<i16>,
+    fetch_version: i16,
+) -> MarkerHandling {
+    match (api_versions_version, fetch_version) {
+        (Some(0), 10) => MarkerHandling::Delivers,
+        _ => MarkerHandling::Skips,
+    }
+}
+
 /// Handles a request. Sizes and waits outside their limits are clamped.
 ///
 /// The response lists each requested partition once, in request order. The Java client discards a
@@ -50,6 +62,7 @@ pub(super) async fn handle(
     quota: &FetchQuota,
     mut request: FetchRequest,
     sends_epochs: bool,
+    markers: MarkerHandling,
 ) -> (FetchResponse, FetchPermit) {
     // Any other epoch continues a fetch session, and the port never creates one.
     if !matches!(request.session_epoch, NO_SESSION | NEW_SESSION) {
@@ -79,6 +92,7 @@ pub(super) async fn handle(
         waits_for_records: true,
         isolation: isolation(request.isolation_level),
     };
+    let offsets = command.positions.iter().map(|position| position.offset).collect();
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
 
     // On an isolated node, an empty result becomes an error. The consumer would otherwise keep
@@ -90,7 +104,8 @@ pub(super) async fn handle(
         }
         result => result.map_err(|error| call.record_error(&error)),
     });
-    let mut results = without_gaps(call, stored_results.collect()).await.into_iter();
+    let mut results =
+        without_gaps(call, stored_results.collect(), offsets, markers).await.into_iter();
 
     let mut responses = Vec::with_capacity(request.topics.len());
     for (topic, id) in request.topics.into_iter().zip(ids) {
@@ -210,7 +225,13 @@ fn partition_data(partition_index: i32, result: Batches) -> PartitionData {
 }
 
 /// Removes the gaps of compacted batches. That takes milliseconds, so it runs on the blocking pool.
-async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches> {
+/// `offsets` has the fetch offset of each result.
+async fn without_gaps(
+    call: &Call<'_>,
+    mut results: Vec<Batches>,
+    offsets: Vec<Offset>,
+    markers: MarkerHandling,
+) -> Vec<Batches> {
     if !results.iter().flatten().any(|fetched| has_gaps(&fetched.batches)) {
         return results;
     }
@@ -221,9 +242,9 @@ async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches
         // The job holds the permit, because it continues if its client disconnects.
         let _permit = permit;
         let mut budget_bytes = REWRITTEN_BYTES_MAX;
-        for result in &mut results {
+        for (result, from) in results.iter_mut().zip(offsets) {
             let Ok(fetched) = result else { continue };
-            match remove_gaps(&fetched.batches, &mut budget_bytes) {
+            match remove_gaps(&fetched.batches, from, markers, &mut budget_bytes) {
                 Ok(batches) => fetched.batches = batches,
                 Err(error) => {
                     tracing::warn!(%error, "cannot send a batch to a Kafka client");

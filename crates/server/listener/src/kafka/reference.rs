@@ -37,9 +37,9 @@ election never chooses a leader.
 - ListPartitionReassignments omits moves that are planned but have not started.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
 - Transactions follow `transaction.version` 0. A fetch with \
-`read_committed` returns aborted batches without their records, and lists no aborted transactions.
-- If the last batch that a fetch returns for a partition has no records, it is sent as an abort \
-marker, because KafkaJS and librdkafka do not advance otherwise.
+`read_committed` omits aborted batches, and lists no aborted transactions.
+- A fetch returns no batch without records. If the offsets that it read end without records, an \
+abort marker lets the client advance. Applications do not see that marker.
 - On a new connection, the first request in a transaction gets error 51, and the client repeats \
 it. In TxnOffsetCommit that error is 14, or 3 up to version 2, and also follows an abort.
 - DescribeProducers lists only producers with an open transaction, without sequence and timestamp.
