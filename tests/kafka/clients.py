@@ -1,10 +1,10 @@
 """One interface to all clients.
 
-The programs in python/, node/, java/, go/ and sarama/ connect to KAFKA_SERVERS and accept these commands:
+The programs in python/, node/, java/, go/, sarama/ and kafka-go/ connect to KAFKA_SERVERS and accept these commands:
 
 produce PREFIX CODEC…   For each codec, sends the lines `key<TAB>value` of standard input to the topic
                         PREFIX-CODEC, with an idempotent producer and the header origin=kafka. An
-                        empty value is sent as null.
+                        empty value is sent as null. The producer of kafka-go cannot be idempotent.
 consume GROUP TOPIC…    Reads from the earliest offset as a member of the group, and commits offsets,
                         until it is killed. It prints one line per record, with tabs between the topic,
                         partition, offset, timestamp, key, value and headers. Null is printed as NULL.
@@ -15,7 +15,8 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         If KAFKA_ASSIGN is set, the program does not join the group. It reads that many
                         partitions of the first topic from offset 0, and `auto.offset.reset` has its
                         default (all but KafkaJS). If KAFKA_READ_COMMITTED is set, it reads only committed
-                        records, as librdkafka and KafkaJS always do.
+                        records, as librdkafka and KafkaJS always do. kafka-go prints a transaction marker with the
+                        key `|`, and fetches as few bytes as it can if KAFKA_SMALL_FETCHES is set.
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery
@@ -67,6 +68,7 @@ class Program:
     runtime: list
     main: object
     codecs: tuple[str, ...] = CODECS
+    is_idempotent: bool = True
 
     def command(self, *arguments: str) -> list:
         return [*self.runtime, self.main, *arguments]
@@ -82,6 +84,7 @@ class Kcat:
     """Implements `produce` and `consume` with kcat's options."""
 
     codecs = CODECS
+    is_idempotent = True
 
     def __init__(self) -> None:
         install.require("kcat", "-V")
@@ -131,6 +134,10 @@ def java(version: str) -> Program:
 
 def franz_go() -> Program:
     return Program([], install.go(HERE / "go"))
+
+
+def kafka_go() -> Program:
+    return Program([], install.go(HERE / "kafka-go"), is_idempotent=False)
 
 
 def sarama() -> Program:

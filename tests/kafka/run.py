@@ -113,6 +113,7 @@ SUITES = {
     "java-3": Suite(lambda: clients.java("3.9.1"), JAVA),
     "java-4": Suite(lambda: clients.java("4.3.0"), JAVA),
     "franz-go": Suite(clients.franz_go, COMMON),
+    "kafka-go": Suite(clients.kafka_go, COMMON),
     "sarama": Suite(clients.sarama, [*COMMON, scenarios.sarama_administers_topics_with_its_old_versions]),
     "admin-tools": Suite(foreign_build.apache_kafka, admin_tools.TESTS, secure.secure_cluster),
     "comparison": Suite(comparison.tools, [comparison.settings_and_limits_differ_from_apache_kafka_only_as_listed], Node),

@@ -29,7 +29,7 @@ def assert_compressed(node: Fixture, topic: str, codec: str) -> None:
 
 
 def quipu_reads_what_the_client_wrote(node: Fixture, client: Client) -> None:
-    """An idempotent producer writes to missing topics, and its batches are stored compressed."""
+    """A producer writes to missing topics, and its batches are stored compressed."""
     began = int(time.time() * 1000)
     client.produce(node, "out", "".join(f"{key}\t{value or ''}\n" for key, value in RECORDS))
     for codec in client.codecs:
@@ -40,7 +40,7 @@ def quipu_reads_what_the_client_wrote(node: Fixture, client: Client) -> None:
             assert_equal(event["headers"], [["origin", "kafka"]])
             assert began <= milliseconds(event) <= time.time() * 1000, event["timestamp"]
         assert_compressed(node, topic, codec)
-        assert all(it.producer_id >= 0 for it in node.batches(topic)), "the producer was not idempotent"
+        assert_equal({it.producer_id >= 0 for it in node.batches(topic)}, {client.is_idempotent})
 
 
 def the_client_reads_what_quipu_wrote(node: Fixture, client: Client) -> None:
