@@ -37,6 +37,7 @@ import foreign_suites
 import foreign_tools
 import scenarios
 import oauth
+import odd_logs
 import real_schemas
 import secure
 import serializers
@@ -115,6 +116,10 @@ SUITES = {
     "franz-go": Suite(clients.franz_go, COMMON),
     "kafka-go": Suite(clients.kafka_go, COMMON),
     "sarama": Suite(clients.sarama, [*COMMON, scenarios.sarama_administers_topics_with_its_old_versions]),
+    "odd-logs-quipu": Suite(odd_logs.all_clients, [odd_logs.every_client_reads_exactly_the_remaining_records], Node),
+    "odd-logs-apache": Suite(
+        odd_logs.all_clients, [odd_logs.every_client_reads_the_same_records_from_apache_kafka], odd_logs.apache_kafka
+    ),
     "admin-tools": Suite(foreign_build.apache_kafka, admin_tools.TESTS, secure.secure_cluster),
     "comparison": Suite(comparison.tools, [comparison.settings_and_limits_differ_from_apache_kafka_only_as_listed], Node),
     "secure-kcat": Suite(clients.Kcat, LOGIN, secure.secure_cluster),
@@ -181,6 +186,7 @@ ALIASES = {
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
     "quick": PARTS["quick"],
     "java": ["java-3", "java-4"],
+    "odd-logs": ["odd-logs-quipu", "odd-logs-apache"],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
     "transactions": list(TRANSACTIONS),

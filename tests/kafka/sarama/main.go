@@ -66,6 +66,13 @@ func consume(name string, topics []string) {
 	config := sarama.NewConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Group.Heartbeat.Interval = 500 * time.Millisecond
+	if os.Getenv("KAFKA_READ_COMMITTED") != "" {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
+	if os.Getenv("KAFKA_IS_APACHE") != "" {
+		// Without a retention, sarama sends a version of OffsetCommit that Kafka 4.0 removed.
+		config.Consumer.Offsets.Retention = time.Hour
+	}
 	group := must(sarama.NewConsumerGroup(servers, name, config))
 	for {
 		check(group.Consume(context.Background(), topics, printer{}))
