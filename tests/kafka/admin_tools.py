@@ -1,7 +1,8 @@
 """Apache Kafka's command-line tools, on three nodes that require logins."""
 
+import clients
 from cluster import NODES, Cluster
-from node import WAIT, until
+from node import WAIT, assert_equal, until
 
 
 class Tools:
@@ -84,8 +85,35 @@ def a_move_is_listed_until_it_completes(cluster: Cluster, java: list) -> None:
     until("the end of the move", lambda: "No partition reassignments found." in tools.output(*listing))
 
 
+def the_transactions_tool_describes_an_open_transaction_and_finds_none_hanging(cluster: Cluster, java: list) -> None:
+    def table(*arguments: str) -> list[dict[str, str]]:
+        output = tools.output("TransactionsCommand", *arguments)
+        assert "ProducerEpoch" in output, f"{arguments} printed no table: {output}"
+        header, *rows = (line.split() for line in output.splitlines() if "\t" in line.strip())
+        return [dict(zip(header, row)) for row in rows]
+
+    cluster.create_topic("ledger", 1)
+    login = cluster.token_login("teller", "publish:ledger", "join:teller-0")
+    cluster.run(clients.java("4.3.0").command("open", "ledger", "teller-0"), **login)
+    tools = Tools(cluster, java, "examiner", "inspect", "describe:*", "subscribe:ledger")
+    partition = ["--topic=ledger", "--partition=0"]
+
+    [transaction] = table("describe", "--transactional-id=teller-0")
+    assert_equal(transaction["TransactionState"], "Ongoing")
+    assert_equal(transaction["TopicPartitions"], "ledger-0")
+    [producer] = table("describe-producers", *partition)
+    assert_equal(producer["LastTimestamp"], transaction["CurrentTransactionStartTimeMs"])
+
+    # With a timeout of 0, the tool compares every open transaction with the state of its coordinator.
+    search = ["find-hanging", *partition, "--max-transaction-timeout=0"]
+    follower = cluster.leader_of("ledger") % len(NODES) + 1
+    assert_equal(table(*search), [])
+    assert_equal(table(*search, f"--broker-id={follower}"), [])
+
+
 TESTS = [
     a_viewer_gets_the_largest_timestamp_and_the_reason_for_missing_acls,
     only_an_operator_elects_the_preferred_leader_and_the_audit_log_has_it,
     a_move_is_listed_until_it_completes,
+    the_transactions_tool_describes_an_open_transaction_and_finds_none_hanging,
 ]

@@ -28,6 +28,7 @@ copy NAME ID            Copies NAME-in to NAME-out in the group NAME, in transac
                         It prints `committed` or `aborted` for each transaction, and exits if it is fenced.
                         If the file `hold` exists after it has written the records, it prints `holding` and
                         waits until the file is deleted (confluent-kafka, franz-go and Spring).
+open TOPIC ID           Writes a record in a transaction with this id, and leaves it open (Java).
 abort TOPIC             Writes more than 1,000 aborted transactions and a large one among committed ones,
                         and prints `offset value` for each committed record (confluent-kafka).
 transactions TOPIC      Checks a commit, an abort and a fenced producer (confluent-kafka).

@@ -35,6 +35,7 @@ public final class Main {
                 case "produce" -> produce(rest.get(0), rest.subList(1, rest.size()));
                 case "consume" -> consume(rest.get(0), rest.subList(1, rest.size()));
                 case "count" -> count(rest.get(0), rest.get(1));
+                case "open" -> leaveOpen(rest.get(0), rest.get(1));
                 case "errors" -> BadInput.check();
                 case "denied" -> Denied.check();
                 case "console" -> WebConsole.check();
@@ -87,6 +88,15 @@ public final class Main {
         }
         all.putAll(settings);
         return all;
+    }
+
+    private static void leaveOpen(String topic, String id) throws Exception {
+        var producer = producer(Map.of("transactional.id", id, "transaction.timeout.ms", 900_000));
+        producer.initTransactions();
+        producer.beginTransaction();
+        producer.send(new ProducerRecord<>(topic, "open")).get();
+        // Closing the producer would abort the transaction.
+        System.exit(0);
     }
 
     private static void produce(String prefix, List<String> codecs) throws Exception {

@@ -4,7 +4,7 @@
 use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 
-use crate::{ProducerEpoch, ProducerId, ShardId};
+use crate::{ProducerEpoch, ProducerId, ShardId, TimestampMs};
 
 /// Identifies one transaction. A producer's next transaction is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -54,6 +54,13 @@ const ABORT: u8 = 2;
 const COMMIT: u8 = 3;
 
 impl TransactionKey {
+    /// When the transaction began. A coordinator uses its time as the number, unless that is not
+    /// above the previous number. The result is then later than the real time.
+    #[must_use]
+    pub fn began_at(self) -> TimestampMs {
+        TimestampMs::new(i64::try_from(self.number).unwrap_or(i64::MAX))
+    }
+
     /// The size of the encoding.
     pub const BYTES: usize = 16;
 

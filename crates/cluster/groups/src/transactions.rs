@@ -268,6 +268,15 @@ impl Coordinator {
         (ids, led_shards.iter().map(Shard::id).collect())
     }
 
+    /// The state of a transactional id, or `None` if it is unknown.
+    ///
+    /// # Errors
+    /// If the id is invalid, or this node does not coordinate it.
+    pub fn describe_transaction(&self, id: &str) -> Result<Option<TransactionalId>, GroupError> {
+        let (id, shard) = self.coordinated_id(id)?;
+        Ok(shard.groups().read(|groups| groups.transactions().get(&id).cloned()))
+    }
+
     /// The command that stages the positions of a Kafka client, and the key of its connection if its
     /// transaction is open in the group. The command can affect only that transaction.
     pub(crate) fn classic_stage(

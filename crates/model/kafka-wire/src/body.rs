@@ -190,6 +190,7 @@ bodies! {
     EndTxn(EndTxnRequest, EndTxnResponse),
     TxnOffsetCommit(TxnOffsetCommitRequest, TxnOffsetCommitResponse),
     DescribeProducers(DescribeProducersRequest, DescribeProducersResponse),
+    DescribeTransactions(DescribeTransactionsRequest, DescribeTransactionsResponse),
     ListTransactions(ListTransactionsRequest, ListTransactionsResponse),
 }
 

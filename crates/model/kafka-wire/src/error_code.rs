@@ -89,6 +89,7 @@ error_codes! {
     UnstableOffsetCommit = 88,
     ProducerFenced = 90,
     UnknownTopicId = 100,
+    TransactionalIdNotFound = 105,
 }
 
 impl KafkaError {

@@ -230,6 +230,9 @@ apis! {
         UnknownTopicOrPartition, NotLeaderOrFollower, InvalidTopicException,
         TopicAuthorizationFailed,
     ];
+    DescribeTransactions = 65, "kafka_describe_transactions", versions 0..=0, flexible 0, errors [
+        NotCoordinator, InvalidRequest, TransactionalIdAuthorizationFailed, TransactionalIdNotFound,
+    ];
     ListTransactions = 66, "kafka_list_transactions", versions 0..=1, flexible 0, errors [
         CoordinatorLoadInProgress,
     ];

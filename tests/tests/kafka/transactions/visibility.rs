@@ -130,3 +130,38 @@ async fn a_tool_finds_an_open_transaction_and_aborts_it_by_starting_a_new_epoch(
     gets(kafka, producer.end(true), KafkaError::ProducerFenced).await?;
     gets(kafka, producer.reinit(TIMEOUT_MS), KafkaError::ProducerFenced).await
 }
+
+#[tokio::test]
+async fn a_coordinator_and_a_partition_describe_the_same_open_transaction() -> Result<()> {
+    let (_node, mut kafka, mut producer) = start().await?;
+    let kafka = &mut kafka;
+    TransactionalProducer::init(kafka, "idle", TIMEOUT_MS).await?;
+    write(kafka, &mut producer, "a").await?;
+
+    let transactional_ids = ["", ID, ID, "idle", "unknown"].map(String::from).to_vec();
+    let described = kafka.call(0, DescribeTransactionsRequest { transactional_ids }).await?;
+    let [invalid, open, idle, unknown] = &described.transaction_states[..] else {
+        anyhow::bail!("{described:?}")
+    };
+    ensure!(invalid.error_code == KafkaError::InvalidRequest, "{invalid:?}");
+    ensure!(unknown.error_code == KafkaError::TransactionalIdNotFound, "{unknown:?}");
+    ensure!(idle.transaction_state == "Empty" && idle.transaction_start_time_ms == -1, "{idle:?}");
+
+    let topic = DescribeProducersTopic { name: TOPIC.into(), partition_indexes: vec![0] };
+    let producers = kafka.call(0, DescribeProducersRequest { topics: vec![topic] }).await?;
+    let began_ms = producers.topics[0].partitions[0].active_producers[0].last_timestamp;
+    ensure!(began_ms > 0, "{producers:?}");
+
+    let expected = DescribedTransaction {
+        error_code: KafkaError::None,
+        transactional_id: ID.into(),
+        transaction_state: "Ongoing".into(),
+        transaction_timeout_ms: TIMEOUT_MS,
+        transaction_start_time_ms: began_ms,
+        producer_id: producer.producer_id,
+        producer_epoch: producer.epoch,
+        topics: vec![DescribedTransactionTopic { topic: TOPIC.into(), partitions: vec![0] }],
+    };
+    ensure!(*open == expected, "{open:?} instead of {expected:?}");
+    Ok(())
+}

@@ -151,6 +151,9 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
         ApiKey::TxnOffsetCommit => denied(producer.stage(GROUP, &[(TOPIC, 0, 1)]).into(), ON_ID),
         ApiKey::EndTxn => denied(producer.end(true).into(), ON_ID),
         ApiKey::ListTransactions => Some((ListTransactionsRequest::default().into(), None)),
+        ApiKey::DescribeTransactions => {
+            denied(DescribeTransactionsRequest { transactional_ids: vec![group_id] }.into(), ON_ID)
+        }
         ApiKey::DescribeProducers => {
             let topics = vec![DescribeProducersTopic { name, partition_indexes: vec![0] }];
             denied(DescribeProducersRequest { topics }.into(), ON_TOPIC)

@@ -4,7 +4,7 @@ use crate::KafkaError;
 use crate::message::message;
 
 message! {
-    /// Requests the producers of the listed partitions from their leader.
+    /// Requests the producers of the listed partitions from one of their replicas.
     DescribeProducersRequest {
         topics: Vec<DescribeProducersTopic>,
     }

@@ -181,6 +181,7 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         EndTxn: EndTxnRequest,
         TxnOffsetCommit: TxnOffsetCommitRequest,
         DescribeProducers: DescribeProducersRequest,
+        DescribeTransactions: DescribeTransactionsRequest,
         ListTransactions: ListTransactionsRequest,
     }
 }

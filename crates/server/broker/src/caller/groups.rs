@@ -421,7 +421,7 @@ impl Caller {
         Ok(merge_results(checks, results, |_, error| Err(error.into())))
     }
 
-    async fn require_to_see(&self, group: &str) -> Result<()> {
+    pub(super) async fn require_to_see(&self, group: &str) -> Result<()> {
         let rights =
             self.rights_for(|rights| rights.may_see_group(group)).await.map_err(refused)?;
         rights.check_may_see_group(group).map_err(refused)

@@ -13,9 +13,9 @@ use quipu_types::{
     Enforcement, NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, dead_letters,
 };
 
-use super::Caller;
 use super::audit::AdminCall;
 use super::groups::{Result, refused};
+use super::{Caller, Rights};
 use crate::error::RouteError;
 
 type NamedIds = Vec<(GroupName, TransactionalId)>;
@@ -143,13 +143,21 @@ impl Caller {
         let rights = self.rights()?;
         ids.retain(|(id, _)| rights.may_see_group(id.as_str()));
 
-        for latest in ids.iter_mut().filter_map(|(_, row)| row.latest.as_mut()) {
-            latest
-                .partitions
-                .retain(|partition| rights.allows_topic(Action::Describe, partition.topic));
-            latest.groups.retain(|group| rights.may_see_group(group.as_str()));
+        for (_, row) in &mut ids {
+            hide_participants(row, &rights);
         }
         Ok((ids, shards))
+    }
+
+    /// One transactional id as in [`Self::list_transactions`], or `None` if it is unknown. Needs
+    /// `join` or `inspect`.
+    pub async fn describe_transaction(&self, id: &str) -> Result<Option<TransactionalId>> {
+        self.require_to_see(id).await?;
+
+        let Some(mut row) = self.groups().describe_transaction(id)? else { return Ok(None) };
+        let rights = self.rights().map_err(refused)?;
+        hide_participants(&mut row, &rights);
+        Ok(Some(row))
     }
 
     /// Aborts the open transaction of an id. Needs `reset`.
@@ -161,7 +169,8 @@ impl Caller {
         .await
     }
 
-    /// The open transactions of a partition that this node leads. Needs `subscribe`, as in Kafka.
+    /// The open transactions in this node's replica of a partition. A follower responds too,
+    /// because Kafka's tool searches all replicas of a node. Needs `subscribe`, as in Kafka.
     pub async fn open_transactions(
         &self,
         partition: PartitionId,
@@ -172,7 +181,9 @@ impl Caller {
         let node = &self.broker().node;
         let known = node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
-        let shard = node.led_shard(route.shard)?;
+        let Some(shard) = node.shards.get(route.shard) else {
+            return Err(RouteError::NotLeader { leader: node.leader_elsewhere(route.shard) });
+        };
         Ok(route.find(&shard)?.open_transactions())
     }
 
@@ -188,4 +199,11 @@ impl Caller {
         }
         Ok(())
     }
+}
+
+/// Removes the partitions and the groups that a caller may not see.
+fn hide_participants(row: &mut TransactionalId, rights: &Rights<'_>) {
+    let Some(latest) = &mut row.latest else { return };
+    latest.partitions.retain(|partition| rights.allows_topic(Action::Describe, partition.topic));
+    latest.groups.retain(|group| rights.may_see_group(group.as_str()));
 }

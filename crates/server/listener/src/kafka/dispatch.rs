@@ -272,6 +272,9 @@ impl<'a> Session<'a> {
                 transactions::stage_offsets(call, request, self.id).await.into()
             }
             Request::EndTxn(request) => transactions::end(call, request, self.id).await.into(),
+            Request::DescribeTransactions(request) => {
+                transactions::describe_transactions(call, request).await.into()
+            }
             Request::ListTransactions(request) => {
                 transactions::list_transactions(call, request).into()
             }
@@ -323,6 +326,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::OffsetFetch(request) => request.groups.len(),
         Request::DescribeGroups(request) => request.groups.len(),
         Request::DeleteGroups(request) => request.groups_names.len(),
+        Request::DescribeTransactions(request) => request.transactional_ids.len(),
         Request::DescribeProducers(request) => {
             request.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
         }

@@ -178,6 +178,7 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         | A::AddOffsetsToTxn
         | A::TxnOffsetCommit
         | A::EndTxn
+        | A::DescribeTransactions
         | A::DescribeGroups => &[K::NotCoordinator],
         A::CreateTopics
         | A::DeleteTopics

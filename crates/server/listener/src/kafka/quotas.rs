@@ -44,6 +44,7 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::AddPartitionsToTxn
         | A::AddOffsetsToTxn
         | A::ListTransactions
+        | A::DescribeTransactions
         | A::DescribeProducers
         | A::CreateTopics
         | A::DeleteTopics
@@ -111,7 +112,7 @@ pub(super) fn with_throttle_time(caller: &Caller, api: ApiKey, mut response: Res
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
             OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions
             DescribeProducers DescribeAcls ElectLeaders ListPartitionReassignments
-            DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete
+            DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete DescribeTransactions
         }
     }
     response

@@ -42,7 +42,8 @@ election never chooses a leader.
 abort marker lets the client advance. Applications do not see that marker.
 - On a new connection, the first request in a transaction gets error 51, and the client repeats \
 it. In TxnOffsetCommit that error is 14, or 3 up to version 2, and also follows an abort.
-- DescribeProducers lists only producers with an open transaction, without sequence and timestamp.
+- DescribeProducers lists only producers with an open transaction, without their sequence. \
+The timestamp is the start of the transaction.
 - A group id or a transactional id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
 ";
 
@@ -146,8 +147,8 @@ fn limits() -> String {
          The node closes a connection, and counts that in `quipu_kafka_connections_closed_total`, \
          if:\n\n\
          - a request is malformed or too large, or has an unsupported API or version;\n\
-         - a request lists more than {} batches, groups, members, resources, or topics or \
-         partitions to change or describe;\n\
+         - a request lists more than {} batches, groups, transactional ids, members, resources, \
+         or topics or partitions to change or describe;\n\
          - a login fails or is missing, or its token or certificate expires or is revoked;\n\
          - it has responded to Metadata while it cannot reach a majority of the nodes, which \
          is also the case after its removal;\n\

@@ -20,7 +20,7 @@ use quipu_types::{ErrorCode, PartitionId, ProducerEpoch, ProducerId};
 use super::call::Call;
 use super::groups;
 
-pub(super) use describe::{describe_producers, list_transactions};
+pub(super) use describe::{describe_producers, describe_transactions, list_transactions};
 
 /// The codes in the response to AddPartitionsToTxn.
 enum AddOutcome {

@@ -108,6 +108,9 @@ pub(crate) fn seeds() -> Vec<Seed> {
             producer_id_filters: vec![7],
             duration_filter: 1_000,
         },
+        "describe-transactions": DescribeTransactionsRequest {
+            transactional_ids: vec!["copy-0".into()],
+        },
         "describe-producers": DescribeProducersRequest {
             topics: vec![DescribeProducersTopic { name: topic(), partition_indexes: vec![0] }],
         },

@@ -1,14 +1,15 @@
-//! ListTransactions and DescribeProducers (KIP-664), with which Flink finds the transactions that
-//! an earlier run has left open.
+//! ListTransactions, DescribeTransactions and DescribeProducers (KIP-664), with which Flink and
+//! `kafka-transactions.sh` find open transactions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_groups::transactions::{IdFilter, TransactionState as State, TransactionalId};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     DescribeProducersPartitionResponse, DescribeProducersRequest, DescribeProducersResponse,
-    DescribeProducersTopicResponse, ListTransactionsRequest, ListTransactionsResponse,
-    ProducerState, TransactionState,
+    DescribeProducersTopicResponse, DescribeTransactionsRequest, DescribeTransactionsResponse,
+    DescribedTransaction, DescribedTransactionTopic, ListTransactionsRequest,
+    ListTransactionsResponse, ProducerState, TransactionState,
 };
 use quipu_runtime::Deadline;
 use quipu_types::transaction::TransactionResult::{Abort, Commit};
@@ -17,6 +18,8 @@ use quipu_types::{ErrorCode, PartitionId, TopicId};
 use crate::kafka::call::{
     Call, NO_OFFSET, merge_partitions, partition_index, run_concurrently, wire_offset,
 };
+
+const NO_START_TIME: i64 = -1;
 
 /// Kafka's names of the states. Quipu has no equivalent of the last two.
 const STATE_NAMES: [&str; 8] = [
@@ -85,6 +88,57 @@ pub(in crate::kafka) fn list_transactions(
     }
 }
 
+/// Handles DescribeTransactions. An id that is named twice is described once, so that a small
+/// request cannot cause a huge response.
+pub(in crate::kafka) async fn describe_transactions(
+    call: &Call<'_>,
+    request: DescribeTransactionsRequest,
+) -> DescribeTransactionsResponse {
+    let ids = BTreeSet::from_iter(request.transactional_ids);
+    let futures = ids.into_iter().map(|id| describe_id(call, id));
+    let transaction_states = run_concurrently(futures).await;
+    DescribeTransactionsResponse { transaction_states, ..Default::default() }
+}
+
+async fn describe_id(call: &Call<'_>, transactional_id: String) -> DescribedTransaction {
+    let result = call.caller.describe_transaction(&transactional_id).await;
+    let error_code = match result {
+        Ok(Some(row)) => return encode_id(call, transactional_id, &row),
+        Ok(None) => KafkaError::TransactionalIdNotFound,
+        Err(error) => call.record_error(&error),
+    };
+    DescribedTransaction { error_code, transactional_id, ..Default::default() }
+}
+
+fn encode_id(
+    call: &Call<'_>,
+    transactional_id: String,
+    row: &TransactionalId,
+) -> DescribedTransaction {
+    let unfinished = row.unfinished();
+
+    let mut by_topic: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+    for partition in unfinished.into_iter().flat_map(|it| &it.partitions) {
+        let Some(topic) = call.caller.broker().topic_name(&partition.topic) else { continue };
+        let Ok(index) = i32::try_from(partition.index.get()) else { continue };
+        by_topic.entry(topic.to_string()).or_default().push(index);
+    }
+    let topics = by_topic
+        .into_iter()
+        .map(|(topic, partitions)| DescribedTransactionTopic { topic, partitions });
+
+    DescribedTransaction {
+        error_code: KafkaError::None,
+        transactional_id,
+        transaction_state: state_name(row).to_owned(),
+        transaction_timeout_ms: i32::try_from(row.timeout_ms).unwrap_or(i32::MAX),
+        transaction_start_time_ms: unfinished.map_or(NO_START_TIME, |it| it.began_at.get()),
+        producer_id: row.producer.get(),
+        producer_epoch: row.epoch.get(),
+        topics: topics.collect(),
+    }
+}
+
 /// Handles DescribeProducers, and lists only the producers with an open transaction. A partition
 /// that is named twice is described once, so that a small request cannot cause a huge response.
 pub(in crate::kafka) async fn describe_producers(
@@ -133,6 +187,8 @@ async fn describe_partition(
     let producers = open_transactions.iter().map(|transaction| ProducerState {
         producer_id: transaction.enlistment.key.producer.get(),
         producer_epoch: transaction.enlistment.epoch.get().into(),
+        // Tools compute the age of the transaction from this field.
+        last_timestamp: transaction.enlistment.key.began_at().get(),
         current_txn_start_offset: transaction.first_offset.map_or(NO_OFFSET, wire_offset),
         ..Default::default()
     });
