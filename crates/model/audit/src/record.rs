@@ -30,6 +30,9 @@ pub enum Kind {
     Read,
     /// A caller moved the positions of `group` past the events in `ranges`.
     Commit,
+    /// A caller committed lower positions for `group`, which moved from the end of each of `ranges`
+    /// back to its start.
+    Rewind,
     /// An event of the node itself, such as its start.
     Node,
     /// `count` records could not be stored.
@@ -117,7 +120,7 @@ pub struct Record {
     /// The consumer group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
-    /// The offsets that were published, read or committed.
+    /// The offsets that were published, read, committed or rewound.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ranges: Vec<OffsetRange>,
 }

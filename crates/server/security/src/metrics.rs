@@ -46,7 +46,7 @@ fn describe_audit() {
         AUDIT_RECORDS,
         Unit::Count,
         "Audit records that the node stored, by kind: login, denial, admin, access, publish, read, \
-         commit, node, lost."
+         commit, rewind, node, lost."
     );
     describe_counter!(
         AUDIT_LOST,

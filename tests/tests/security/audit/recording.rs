@@ -172,6 +172,12 @@ async fn the_offsets_that_a_user_published_read_and_committed_are_recorded(
     ensure!(ranges(&read) == [(2, 5)] && has(&read[0].action, "subscribe:fees"), "{read:?}");
     let committed = records_of(site, "clerk", Kind::Commit).await?;
     ensure!(ranges(&committed) == [(2, 4)] && has(&committed[0].group, "clerk"), "{committed:?}");
+
+    for position in [3, 1] {
+        clerk.call(requests::commit("clerk", &id, position)).await?;
+    }
+    let rewound = records_of(site, "clerk", Kind::Rewind).await?;
+    ensure!(ranges(&rewound) == [(1, 4)] && has(&rewound[0].group, "clerk"), "{rewound:?}");
     Ok(())
 }
 

@@ -72,7 +72,7 @@ pub struct AuditTailArgs {
     pub action: Option<String>,
     /// Only this kind of record; may be repeated.
     #[arg(long = "kind", value_name = "KIND", value_parser = [
-        "login", "denial", "admin", "access", "publish", "read", "commit", "node", "lost",
+        "login", "denial", "admin", "access", "publish", "read", "commit", "rewind", "node", "lost",
     ])]
     pub kinds: Vec<String>,
     /// Only this outcome.

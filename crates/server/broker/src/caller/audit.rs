@@ -2,7 +2,6 @@
 //! inside [`Caller::audited`]; a test calls every RPC and fails for one that does not.
 
 use std::net::IpAddr;
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -368,15 +367,12 @@ impl Caller {
         let positions: Vec<_> = positions.collect();
         let partitions = positions.iter().map(|(partition, _)| *partition);
         let old_offsets = self.broker().groups().applied_offsets(group, partitions);
-        let ranges = positions
+        let moves = positions
             .into_iter()
             .zip(old_offsets)
-            .map(|((partition, new), old)| (partition, old.get()..new))
+            .map(|((partition, new), old)| PositionMove { partition, old: old.get(), new })
             .collect();
-        Committing {
-            caller: self,
-            change: Some(PositionChange { group: Arc::from(group), ranges }),
-        }
+        Committing { caller: self, change: Some(PositionChange { group: Arc::from(group), moves }) }
     }
 }
 
@@ -389,18 +385,28 @@ pub(super) struct Committing<'a> {
 
 struct PositionChange {
     group: Arc<str>,
-    /// For each partition, the offsets from the old position to the new one.
-    ranges: Vec<(PartitionId, Range<u64>)>,
+    moves: Vec<PositionMove>,
+}
+
+struct PositionMove {
+    partition: PartitionId,
+    old: u64,
+    new: u64,
 }
 
 impl Committing<'_> {
     /// Records the positions that were stored. There is one result per position.
     pub(super) fn finish<E>(self, results: &[Result<(), E>]) {
         let Some((recorder, actor)) = self.caller.audit() else { return };
-        let Some(PositionChange { group, ranges }) = self.change else { return };
-        for ((partition, offsets), result) in ranges.into_iter().zip(results) {
-            if result.is_ok() {
-                recorder.add_committed(actor, &group, partition, offsets);
+        let Some(PositionChange { group, moves }) = self.change else { return };
+        for (PositionMove { partition, old, new }, result) in moves.into_iter().zip(results) {
+            if result.is_err() {
+                continue;
+            }
+            if new < old {
+                recorder.add_rewound(actor, &group, partition, new..old);
+            } else {
+                recorder.add_committed(actor, &group, partition, old..new);
             }
         }
     }

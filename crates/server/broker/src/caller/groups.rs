@@ -412,7 +412,7 @@ impl Caller {
         let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
         commit.positions = allowed_items(commit.positions, &checks);
 
-        // A Kafka client may commit a negative offset, which covers no records in the audit log.
+        // A Kafka client may commit a negative offset, which counts as 0 in the audit log.
         let positions =
             commit.positions.iter().map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
         let committing = self.begin_commit_audit(&commit.group, positions);

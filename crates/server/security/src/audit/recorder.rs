@@ -302,7 +302,7 @@ impl Recorder {
 
     /// Records offsets that a caller has read.
     pub fn add_read(&self, actor: &Arc<Actor>, partition: PartitionId, offsets: Range<u64>) {
-        self.add_consumed(actor, None, partition, offsets);
+        self.add_consumed(actor, Kind::Read, None, partition, offsets);
     }
 
     /// Records offsets that a caller has committed for a group or a queue.
@@ -313,12 +313,24 @@ impl Recorder {
         partition: PartitionId,
         offsets: Range<u64>,
     ) {
-        self.add_consumed(actor, Some(group), partition, offsets);
+        self.add_consumed(actor, Kind::Commit, Some(group), partition, offsets);
+    }
+
+    /// Records that a caller has moved a group's position from the end of `offsets` to their start.
+    pub fn add_rewound(
+        &self,
+        actor: &Arc<Actor>,
+        group: &Arc<str>,
+        partition: PartitionId,
+        offsets: Range<u64>,
+    ) {
+        self.add_consumed(actor, Kind::Rewind, Some(group), partition, offsets);
     }
 
     fn add_consumed(
         &self,
         actor: &Arc<Actor>,
+        kind: Kind,
         group: Option<&Arc<str>>,
         partition: PartitionId,
         offsets: Range<u64>,
@@ -329,7 +341,7 @@ impl Recorder {
 
         let key = TrafficKey {
             actor: Arc::clone(actor),
-            kind: if group.is_some() { Kind::Commit } else { Kind::Read },
+            kind,
             outcome: Outcome::Ok,
             topic: partition.topic,
             group: group.cloned(),
