@@ -8,7 +8,7 @@ use super::{Plain, bare, items};
 /// Each line has a request, a header or a body, and the problem's status, title, field and limit.
 const REQUESTS: &str = r#"
 POST topics/bad/events | HUGE | 413 REQUEST_TOO_LARGE body 4194304
-POST topics/bad/events | LARGE | 413 RECORD_TOO_LARGE value 1048576
+POST topics/bad/events | LARGE | 413 RECORD_TOO_LARGE value 1048588
 POST topics/bad/events | Content-Encoding: gzip | 415 MALFORMED Content-Encoding
 POST topics/bad/events | Idempotency-Key: 1 | 400 MALFORMED Idempotency-Key
 POST topics/bad/events | Host: evil.example | 421 MALFORMED Host

@@ -5,8 +5,9 @@ use std::time::Duration;
 /// Maximum length of a topic name. It is the same as in Kafka, so that names are portable, and
 /// leaves space for suffixes in a 255-byte file name.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
-/// Default for the maximum batch size of a topic. Events larger than 1 MB belong in a blob store.
-pub const BATCH_BYTES_MAX_DEFAULT: usize = 1 << 20;
+/// Default for the maximum batch size of a topic. As in Kafka, it is 1 MiB plus the offset and the
+/// length in front of a batch. Larger events belong in a blob store.
+pub const BATCH_BYTES_MAX_DEFAULT: usize = (1 << 20) + 12;
 /// Upper bound for a topic's `max-batch-bytes`. A batch must fit into one bundle.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of a produce request, which can carry batches for many partitions.

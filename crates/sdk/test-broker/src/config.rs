@@ -13,7 +13,7 @@ use crate::refusal::{Refusal, Result};
 const DEFAULTS: [(&str, &str); 18] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
-    ("max-batch-bytes", "1MiB"),
+    ("max-batch-bytes", "1048588B"),
     ("timestamp-type", "create"),
     ("retention-time", "unlimited"),
     ("retention-bytes", "unlimited"),

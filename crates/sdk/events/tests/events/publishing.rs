@@ -98,7 +98,7 @@ async fn an_event_that_can_never_be_stored_is_rejected_before_it_is_sent() {
         ),
         (bus.publish(Admitted { number: 1 }).tenant(""), "tenant is null or empty"),
         (bus.publish(Admitted { number: 1 }).correlation_id("x".repeat(257)), "256"),
-        (bus.publish(Scanned { image: "x".repeat(1 << 20) }), "above the limit of 1048576"),
+        (bus.publish(Scanned { image: "x".repeat(1 << 20) }), "above the limit of 1048588"),
     ];
     for (publish, expected) in cases {
         let error = publish.await.unwrap_err();

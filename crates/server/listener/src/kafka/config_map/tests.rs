@@ -51,6 +51,11 @@ fn every_codec_is_read_back_but_only_lz4_and_zstd_take_effect() {
 }
 
 #[test]
+fn the_default_limit_of_a_batch_is_that_of_kafka() {
+    assert_eq!(reported(&TopicConfig::default(), "max.message.bytes").value, "1048588");
+}
+
+#[test]
 fn values_are_kept_or_raised_to_the_minimum() {
     for (name, value, expected) in [
         ("cleanup.policy", "compact", "compact"),
