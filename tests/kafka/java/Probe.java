@@ -36,6 +36,10 @@ final class Probe {
     }
 
     private static String[] values(ConfigEntry setting) {
+        if (setting.name().equals("message.timestamp.before.max.ms")) {
+            // Quipu rejects every limit, so one stands for all.
+            return new String[] {"", "x", "-1", "600000", "9223372036854775807", "9223372036854775808"};
+        }
         String values = switch (setting.type()) {
             case BOOLEAN -> "|true|false|FALSE|1";
             case INT -> NUMBERS + (setting.name().endsWith(".level") ? "|-131073|-131072|9|10|17|18|22|23" : "");
@@ -73,8 +77,7 @@ final class Probe {
 
     private static void records() throws Exception {
         String plain = topic(Map.of()), large = topic(Map.of("max.message.bytes", "10485760"));
-        String strict = topic(Map.of(
-                "max.message.bytes", "500", "message.timestamp.before.max.ms", "600000", "message.timestamp.after.max.ms", "600000"));
+        String strict = topic(Map.of("max.message.bytes", "500", "message.timestamp.after.max.ms", "600000"));
         // A batch of about 1 MiB has 72 bytes in addition to its value, and one of 8 MiB has 74.
         limit("batch bytes", it -> send(plain, "none", it - 72, 0, 0), 1 << 20, 1_048_588, 1_048_589);
         limit("batch bytes of 10 MiB allowed", it -> send(large, "none", it - 74, 0, 0), 8 << 20, (8 << 20) + 1, 11 << 20);

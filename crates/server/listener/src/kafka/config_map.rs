@@ -31,8 +31,8 @@ pub(super) enum Source {
 pub(super) enum Meaning {
     /// It corresponds to this setting of Quipu.
     Setting(ConfigKey),
-    /// It enables a feature that Quipu lacks, so only `false` is accepted.
-    Disabled,
+    /// It enables a feature that Quipu lacks, so only this value, which disables it, is accepted.
+    Disabled(&'static str),
     /// It has no effect. The text is Kafka's default. Unless the topic sets it, it is reported as
     /// read-only, so that consoles do not offer to edit it.
     Ignored(&'static str),
@@ -68,8 +68,8 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
         Values::Long(0),
         Meaning::Setting(ConfigKey::TimestampAheadMax),
     ),
-    ("message.timestamp.before.max.ms", Values::Long(0), Meaning::Ignored(LONG_MAX)),
-    ("message.timestamp.difference.max.ms", Values::Long(0), Meaning::Ignored(LONG_MAX)),
+    ("message.timestamp.before.max.ms", Values::Long(0), Meaning::Disabled(LONG_MAX)),
+    ("message.timestamp.difference.max.ms", Values::Long(0), Meaning::Disabled(LONG_MAX)),
     ("message.timestamp.type", Values::Text, Meaning::Setting(ConfigKey::TimestampType)),
     ("min.cleanable.dirty.ratio", Values::Ratio, Meaning::Ignored("0.5")),
     ("min.compaction.lag.ms", Values::Long(0), Meaning::Setting(ConfigKey::CompactionLagMin)),
@@ -77,7 +77,7 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
     ("preallocate", Values::Boolean, Meaning::Ignored("false")),
     ("remote.log.copy.disable", Values::Boolean, Meaning::Ignored("false")),
     ("remote.log.delete.on.disable", Values::Boolean, Meaning::Ignored("false")),
-    ("remote.storage.enable", Values::Boolean, Meaning::Disabled),
+    ("remote.storage.enable", Values::Boolean, Meaning::Disabled("false")),
     ("retention.bytes", Values::Long(i64::MIN), Meaning::Setting(ConfigKey::RetentionBytes)),
     ("retention.ms", Values::Long(-1), Meaning::Setting(ConfigKey::RetentionTime)),
     ("segment.bytes", Values::Int(14), Meaning::Setting(ConfigKey::SegmentBytes)),
@@ -243,8 +243,8 @@ fn convert(
                 Setting::parse(key.name(), &quipu_text).map_err(|error| error.to_string())?;
             Ok((text, Some(setting)))
         }
-        Meaning::Disabled if text != "false" => Err("only false is supported".to_owned()),
-        Meaning::Disabled | Meaning::Ignored(_) => Ok((text, None)),
+        Meaning::Disabled(off) if text != off => Err(format!("only {off} is supported")),
+        Meaning::Disabled(_) | Meaning::Ignored(_) => Ok((text, None)),
     }
 }
 
@@ -460,7 +460,7 @@ fn describe_setting(
                 note: None,
             }
         }
-        Meaning::Disabled => read_only_entry("false"),
+        Meaning::Disabled(off) => read_only_entry(off),
         Meaning::Ignored(default) => Entry {
             note: Some("It has no effect in Quipu.".to_owned()),
             ..read_only_entry(default)

@@ -86,8 +86,8 @@ fn topic_settings() -> String {
                 };
                 rows.push_str(&format!("| `{name}` | `{key}` | `{default}` | {bounds} |\n"));
             }
-            Meaning::Disabled => {
-                rows.push_str(&format!("| `{name}` | | `false` | only `false` |\n"))
+            Meaning::Disabled(off) => {
+                rows.push_str(&format!("| `{name}` | | `{off}` | only `{off}` |\n"))
             }
             Meaning::Ignored(_) => ignored.push(format!("`{name}`")),
         }
@@ -107,8 +107,7 @@ fn topic_settings() -> String {
          never changes the codec of a compressed batch. `gzip`, `snappy` and `uncompressed` have \
          the effect of `producer`. For a topic with `zstd`, a Fetch below version 10 is rejected \
          with error 76.\n\n\
-         These settings are validated and stored, but have no effect: {}. In particular, \
-         no record is rejected because it is old. They are \
+         These settings are validated and stored, but have no effect: {}. They are \
          reported as read-only until the topic sets them.\n\n\
          DescribeConfigs returns each value as it was written, even if it has no effect or a bound \
          applies. The entry's documentation then says so, and `quipu topic describe` shows the \

@@ -122,6 +122,14 @@ fn a_tool_can_write_back_every_value_that_it_has_read() {
 }
 
 #[test]
+fn a_limit_on_the_age_of_records_is_rejected_because_nothing_enforces_it() {
+    for name in ["message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"] {
+        let expected = format!(r#"{name} = "60000": only {LONG_MAX} is supported"#);
+        assert_eq!(effective(name, "60000"), Err(expected));
+    }
+}
+
+#[test]
 fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
     for (name, value, expected) in [
         ("retention.ms", "7d", r#"retention.ms = "7d": write a whole number"#),
