@@ -110,8 +110,9 @@ pub const SUMMARY_STEP_MS: i64 = 15_000;
 
 /// Maximum length of a group name, the same as for topic names in other systems.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
-/// Maximum length of a member id or an instance id. It is enough for a UUID and a prefix.
-pub const MEMBER_ID_BYTES_MAX: usize = 64;
+/// Maximum length of a member id or an instance id. It is enough for Kafka's longest instance id
+/// and a random suffix.
+pub const MEMBER_ID_BYTES_MAX: usize = 300;
 /// Maximum size of the metadata of an offset commit (Kafka's default).
 pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// Maximum number of topics and patterns per subscription.

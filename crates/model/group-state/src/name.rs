@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct GroupName(Arc<str>);
 
-/// A member's id: 1 to 64 characters from `A-Z a-z 0-9 . _ -`.
+/// A member's id: 1 to 300 characters from `A-Z a-z 0-9 . _ -`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MemberId(Arc<str>);
@@ -212,10 +212,10 @@ mod tests {
         let member = |id: &str| MemberId::new(id).map(drop).map_err(|error| error.to_string());
         assert_eq!(member("sms-1_A.9"), Ok(()));
         for (id, message) in [
-            ("", "it is empty; use 1 to 64 of A-Z a-z 0-9 . _ -"),
+            ("", "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ -"),
             ("a b", "it has ' ' at byte 1; use A-Z a-z 0-9 . _ -"),
             ("é", "it has 'é' at byte 0; use A-Z a-z 0-9 . _ -"),
-            (&"x".repeat(65), "it has 65 bytes; at most 64 are allowed"),
+            (&"x".repeat(301), "it has 301 bytes; at most 300 are allowed"),
         ] {
             assert_eq!(member(id), Err(message.to_owned()));
         }

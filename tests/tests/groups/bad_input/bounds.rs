@@ -75,7 +75,7 @@ fn refused() -> Vec<Case> {
         cases.push((format!("assignor {assignor}"), subscription, (Malformed, message).into()));
     }
     for (what, id, message) in [
-        ("65 bytes", "i".repeat(65), "instance_id: it has 65 bytes; at most 64 are allowed"),
+        ("301 bytes", "i".repeat(301), "instance_id: it has 301 bytes; at most 300 are allowed"),
         ("a blank", "desk 1".to_owned(), "instance_id: it has ' ' at byte 4"),
         ("NUL", "\0".to_owned(), "instance_id: it has '\\0' at byte 0"),
     ] {
@@ -111,7 +111,7 @@ fn accepted() -> Vec<(&'static str, v1::Subscription)> {
         ("processing of 1000 ms is accepted", processing(1_000)),
         ("processing of 86400000 ms is accepted", processing(86_400_000)),
         ("the range assignor is accepted", range),
-        ("an instance id of 64 bytes is accepted", instance(&"i".repeat(64))),
+        ("an instance id of 300 bytes is accepted", instance(&"i".repeat(300))),
         ("a client of 255 bytes is accepted", client("c".repeat(255))),
     ]
 }

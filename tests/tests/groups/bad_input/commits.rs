@@ -46,7 +46,7 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
     let none = "bad.commits.none";
     let no_group = format!("there is no consumer group \"{none}\"");
     let no_members = "has 1 member(s), so nothing was changed: stop them first";
-    let long = "m".repeat(65);
+    let long = "m".repeat(301);
     let cases: Vec<(&str, v1::CommitOffsetsRequest, Want)> = vec![
         (
             "an unknown group",
@@ -59,7 +59,7 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
             (UnknownMember, "does not know member ghost: it expired").into(),
         ),
         ("a bad member id", by("a/b", 1), (InvalidGroup, "member_id: it has '/' at byte 1").into()),
-        ("a long member id", by(&long, 1), (InvalidGroup, "member_id: it has 65 bytes").into()),
+        ("a long member id", by(&long, 1), (InvalidGroup, "member_id: it has 301 bytes").into()),
         ("the next epoch", by("one", epoch + 1), (StaleMemberEpoch, future(epoch + 1)).into()),
         (
             "the highest possible epoch",

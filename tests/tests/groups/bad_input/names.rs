@@ -26,7 +26,7 @@ pub(crate) async fn run(bench: &Bench, catalogue: &mut Catalogue) -> Result<()> 
         let message = format!("member_id: {message}");
         catalogue.case(format!("join as {what}"), (InvalidGroup, message), &reply);
     }
-    for member in ["m".repeat(64), "sms-1_A.9".to_owned()] {
+    for member in ["m".repeat(300), "sms-1_A.9".to_owned()] {
         let reply = call::join(bench, joining("bad.names", &member)).await;
         let name = format!("join as {} allowed characters", member.len());
         catalogue.case(name, Want::Accepted, &reply);
@@ -52,8 +52,8 @@ fn bad_groups() -> Vec<(&'static str, String, &'static str)> {
 
 fn bad_members() -> Vec<(&'static str, String, &'static str)> {
     vec![
-        ("no name", String::new(), "it is empty; use 1 to 64 of A-Z a-z 0-9 . _ -"),
-        ("65 characters", "m".repeat(65), "it has 65 bytes; at most 64 are allowed"),
+        ("no name", String::new(), "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ -"),
+        ("301 characters", "m".repeat(301), "it has 301 bytes; at most 300 are allowed"),
         ("a blank", "a b".to_owned(), "it has ' ' at byte 1; use A-Z a-z 0-9 . _ -"),
         ("an umlaut", "gebühr".to_owned(), "it has 'ü' at byte 3; use A-Z a-z 0-9 . _ -"),
         ("a slash", "a/b".to_owned(), "it has '/' at byte 1; use A-Z a-z 0-9 . _ -"),

@@ -45,6 +45,10 @@ it. In TxnOffsetCommit that error is 14, or 3 up to version 2, and also follows 
 - DescribeProducers lists only producers with an open transaction, without their sequence. \
 The timestamp is the start of the transaction.
 - A group id or a transactional id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
+- A member id starts with the instance id or else the client id, of which it keeps up to 267 \
+characters from `A-Z a-z 0-9 . _ -`.
+- `session.timeout.ms` must be 6000 to 1800000. These are Kafka's default bounds, and cannot be \
+changed. Another value is rejected with error 26.
 ";
 
 /// The reference page of the Kafka port, as Markdown.

@@ -198,8 +198,10 @@ mod tests {
     fn any_client_id_gives_a_valid_and_new_member_id() {
         let mut rng = Rng::seeded(1);
         let long = "x".repeat(1_000);
+        let pod = "payments-service-eu-west-1-pod-0";
+        let instance = &long[..limits::CLASSIC_INSTANCE_ID_BYTES_MAX];
         for (client, prefix) in
-            [("sms-1", "sms-1"), ("", ""), ("é a/b\n", "ab"), (&long, &long[..31])]
+            [(pod, pod), (instance, instance), ("", ""), ("é a/b\n", "ab"), (&long, &long[..267])]
         {
             let id = generate_id(client, &mut rng);
             assert_eq!(id.as_str().rsplit_once('-').unwrap().0, prefix);
