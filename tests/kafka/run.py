@@ -56,7 +56,11 @@ COMMON = [
 WITH_ERRORS = [*COMMON, scenarios.bad_input_raises_the_documented_exceptions]
 WITH_STATIC_MEMBERS = [*WITH_ERRORS, scenarios.a_static_member_restarts_without_a_rebalance]
 WITH_COMPRESSION = [*WITH_STATIC_MEMBERS, scenarios.the_client_and_quipu_read_what_the_leader_compressed]
-JAVA = [*WITH_COMPRESSION, scenarios.web_consoles_get_topics_messages_and_lag]
+JAVA = [
+    *WITH_COMPRESSION,
+    scenarios.web_consoles_get_topics_messages_and_lag,
+    transactions.a_producer_aborts_and_continues_after_a_timeout,
+]
 LOGIN = [secure.the_client_produces_and_consumes_with_the_least_rights]
 WITH_DENIALS = [*LOGIN, secure.a_wrong_token_and_missing_rights_raise_the_documented_exceptions]
 OAUTH = [oauth.a_producer_and_a_consumer_log_in_again_with_new_jwts]

@@ -259,6 +259,13 @@ def a_transaction_commits_aborts_and_is_fenced(node: Nodes, client: Program) -> 
     node.run(client.command("transactions", "ledger"))
 
 
+def a_producer_aborts_and_continues_after_a_timeout(cluster: Cluster, client: Program) -> None:
+    """It does not run against Apache Kafka, which raises the epoch itself with `transaction.version` 2."""
+    cluster.create_topic("slow", 1)
+    cluster.run(client.command("timeout", "slow"))
+    until("only the committed records", lambda: [it["value"] for it in cluster.events("slow")] == ["first", "second"])
+
+
 COPY = [
     a_copy_is_exact_while_the_program_and_each_node_are_killed,
     a_paused_copy_is_fenced_by_a_successor_with_its_id,

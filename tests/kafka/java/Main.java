@@ -40,6 +40,7 @@ public final class Main {
                 case "denied" -> Denied.check();
                 case "console" -> WebConsole.check();
                 case "probe" -> Probe.run();
+                case "timeout" -> AfterTimeout.check(rest.get(0));
                 default -> throw new IllegalArgumentException("unknown command " + arguments[0]);
             }
         } catch (Exception | AssertionError error) {

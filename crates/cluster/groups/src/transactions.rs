@@ -148,7 +148,8 @@ impl Coordinator {
     /// Returns the number of the transaction. The caller has checked that the partitions exist.
     ///
     /// # Errors
-    /// `Fenced`, `UnknownProducer`, `TooManyParticipants`, or one with the code `TRANSACTION_BUSY`.
+    /// `Fenced`, `EpochExpired`, `UnknownProducer`, `TooManyParticipants`, or one with the code
+    /// `TRANSACTION_BUSY`.
     pub async fn add_to_transaction(
         &self,
         sender: &Sender,
@@ -332,7 +333,7 @@ impl Coordinator {
         let command = encode_in_term(term, Command::Transaction { id: id.clone(), command })?;
 
         // Only the current producer is subject to the connection rule. A fenced producer would
-        // otherwise replace the connection on record. Apply rejects its command anyway.
+        // otherwise replace the connection on record. Its command cannot change a transaction.
         let current =
             shard.groups().read(|groups| groups.transactions().get(id).map(|row| row.current()));
         let is_current = current == Some((sender.producer, sender.epoch));

@@ -142,6 +142,17 @@ pub enum Refusal {
         /// The transactional id.
         id: GroupName,
     },
+    /// The producer has aborted a transaction that had timed out, and continues in the same epoch.
+    #[error(
+        "the last transaction of {:?} has timed out or was aborted by an operator: request the \
+         next producer epoch",
+        id.as_str()
+    )]
+    #[op(ProducerFenced)]
+    EpochExpired {
+        /// The transactional id.
+        id: GroupName,
+    },
     /// There is no transaction to end.
     #[error("transactional id {:?} has no open transaction", id.as_str())]
     #[op(WrongTransactionState)]

@@ -80,6 +80,9 @@ pub struct TransactionalId {
     /// taken over. A producer that still has them is not fenced in `Init`, but gets the current
     /// epoch (KIP-360, KIP-588).
     previous: Option<Producer>,
+    /// Whether `previous` has requested the abort of its transaction, and so knows the result.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_previous_aborted: bool,
     used_at: TimestampMs,
 }
 
@@ -167,6 +170,7 @@ impl Transactions {
                 timeout_ms,
                 latest: None,
                 previous: None,
+                has_previous_aborted: false,
                 used_at: now,
             };
             self.put(id.clone(), row);
@@ -259,8 +263,20 @@ impl TransactionalId {
                 Ok(Outcome::Producer(self.current()))
             }
             TransactionCommand::Add { by, partitions, group } => {
+                if self.has_previous_aborted && self.previous == Some(by) {
+                    return Err(Refusal::EpochExpired { id: id.clone() });
+                }
                 self.check_producer(id, by)?;
                 self.add_participants(now, id, partitions, group).map(Outcome::Transaction)
+            }
+            // Kafka's Java client aborts before it requests the next epoch. Raising the epoch has
+            // aborted its transaction, so this only repeats the stored result.
+            TransactionCommand::End { by, number, result: TransactionResult::Abort }
+                if self.previous == Some(by) =>
+            {
+                let key = self.store_result(id, by, number, TransactionResult::Abort)?;
+                self.has_previous_aborted = true;
+                Ok(Outcome::Transaction(key))
             }
             TransactionCommand::End { by, number, result } => {
                 self.check_producer(id, by)?;
@@ -328,6 +344,7 @@ impl TransactionalId {
     fn raise_epoch(&mut self, previous: Option<Producer>) {
         self.epoch = ProducerEpoch::new(self.epoch.get().saturating_add(1));
         self.previous = previous;
+        self.has_previous_aborted = false;
         if let Some(open) = self.latest.as_mut().filter(|it| it.state == TransactionState::Open) {
             open.state = TransactionState::Ending(TransactionResult::Abort);
         }

@@ -160,12 +160,12 @@ apis! {
         UnknownTopicOrPartition, NotCoordinator, TopicAuthorizationFailed, InvalidRequest,
         PolicyViolation, InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping,
         ConcurrentTransactions, TransactionalIdAuthorizationFailed, OperationNotAttempted,
-        ProducerFenced,
+        UnknownProducerId, ProducerFenced,
     ];
     AddOffsetsToTxn = 25, "kafka_add_offsets_to_txn", versions 0..=4, flexible 3, errors [
         NotCoordinator, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,
         InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping, ConcurrentTransactions,
-        TransactionalIdAuthorizationFailed, ProducerFenced,
+        TransactionalIdAuthorizationFailed, UnknownProducerId, ProducerFenced,
     ];
     // Version 5 of EndTxn and TxnOffsetCommit is not advertised, because it implies support for
     // `transaction.version` 2 (KIP-890).

@@ -71,6 +71,10 @@ async fn a_timeout_aborts_the_transaction_and_fences_its_epoch() -> Result<()> {
     gets(kafka, producer.add_partitions(&[(TOPIC, 0)]), KafkaError::ProducerFenced).await?;
     gets(kafka, producer.end(true), KafkaError::ProducerFenced).await?;
 
+    ok(kafka, producer.end(false)).await?;
+    gets(kafka, producer.add_partitions(&[(TOPIC, 0)]), KafkaError::UnknownProducerId).await?;
+    gets(kafka, producer.add_group(GROUP), KafkaError::UnknownProducerId).await?;
+
     let issued = kafka.repeat(5, &producer.reinit(TIMEOUT_MS)).await?;
     ensure!(issued.error_code == KafkaError::None, "{issued:?}");
     let mut producer = TransactionalProducer::new(ID, issued.producer_id, issued.producer_epoch);

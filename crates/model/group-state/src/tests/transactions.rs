@@ -10,7 +10,7 @@ use quipu_types::{
 
 use super::commands::topic;
 use crate::transactions::{Producer, TransactionCommand, TransactionState};
-use crate::{Command, GroupName, Groups, NewOffset, Outcome, RowKey};
+use crate::{Command, GroupName, Groups, NewOffset, Outcome, Refusal, RowKey};
 
 type Result<T> = std::result::Result<T, ErrorCode>;
 
@@ -155,6 +155,47 @@ fn a_producer_recovers_from_a_timeout_but_not_from_its_replacement() {
     assert_eq!(shard.states(), [TransactionState::Ending(Abort)]);
     assert_eq!(shard.init(Some(producer(1, 2))), Err(ErrorCode::ProducerFenced));
     assert_eq!(shard.end(producer(1, 3), None, Abort), Err(ErrorCode::WrongTransactionState));
+}
+
+#[test]
+fn a_producer_may_abort_after_a_timeout_or_an_operator_but_not_after_its_replacement() {
+    let fresh = ProducerId::new(2);
+    let replace = TransactionCommand::Init { timeout_ms: 9, current: None, fresh, foreign: None };
+    for (cause, expected) in [
+        (TransactionCommand::Abort { key: Some(key(1)) }, Ok(())),
+        (TransactionCommand::Abort { key: None }, Ok(())),
+        (replace, Err(ErrorCode::ProducerFenced)),
+    ] {
+        let mut shard = Shard::default();
+        let by = shard.init(None).unwrap();
+        shard.add(by, 1).unwrap();
+        shard.change(cause).unwrap();
+
+        assert_eq!(shard.end(by, None, Abort), expected);
+        shard.change(TransactionCommand::Ended { key: key(1) }).unwrap();
+        assert_eq!(shard.end(by, None, Abort), expected);
+        assert_eq!(shard.end(by, None, Commit), Err(ErrorCode::ProducerFenced));
+    }
+}
+
+#[test]
+fn an_epoch_that_has_timed_out_neither_opens_nor_aborts_another_transaction() {
+    let mut shard = Shard::default();
+    let by = shard.init(None).unwrap();
+    shard.add(by, 1).unwrap();
+    shard.change(TransactionCommand::Abort { key: Some(key(1)) }).unwrap();
+    shard.change(TransactionCommand::Ended { key: key(1) }).unwrap();
+    shard.end(by, None, Abort).unwrap();
+
+    let command = TransactionCommand::Add { by, partitions: [partition(0)].into(), group: None };
+    let add = Command::Transaction { id: name("t"), command };
+    let refusal = shard.groups.apply(TimestampMs::new(0), add).0.unwrap_err();
+    assert_eq!(refusal, Refusal::EpochExpired { id: name("t") });
+
+    let next = shard.init(Some(by)).unwrap();
+    shard.add(next, 1).unwrap();
+    assert_eq!(shard.end(by, None, Abort), Err(ErrorCode::WrongTransactionState));
+    assert_eq!(shard.states(), [TransactionState::Open]);
 }
 
 #[test]

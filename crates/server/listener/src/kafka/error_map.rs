@@ -128,7 +128,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         // real retry is never that old: a Kafka client has at most five batches in flight, and the
         // partition remembers those.
         E::OutOfOrderSequence | E::DuplicateSequence => &[K::OutOfOrderSequenceNumber],
-        E::UnknownProducer => &[K::UnknownProducerId, K::InvalidProducerIdMapping],
+        E::UnknownProducer => &[K::InvalidProducerIdMapping, K::UnknownProducerId],
         E::ProducerFenced if has_producer_fenced => &[K::ProducerFenced, K::InvalidProducerEpoch],
         // Not `InvalidTxnState`, from which Kafka Streams does not recover.
         E::ProducerFenced | E::NotInTransaction => &[K::InvalidProducerEpoch],
@@ -239,6 +239,10 @@ mod tests {
             (A::EndTxn, 1, E::ProducerFenced, 47),
             (A::TxnOffsetCommit, 4, E::ProducerFenced, 47),
             (A::Produce, 11, E::ProducerFenced, 47),
+            (A::Produce, 11, E::UnknownProducer, 59),
+            (A::AddPartitionsToTxn, 3, E::UnknownProducer, 49),
+            (A::AddOffsetsToTxn, 4, E::UnknownProducer, 49),
+            (A::EndTxn, 4, E::UnknownProducer, 49),
             (A::AddPartitionsToTxn, 3, E::TransactionBusy, 51),
             (A::TxnOffsetCommit, 3, E::TransactionBusy, 14),
             (A::TxnOffsetCommit, 2, E::TransactionBusy, 3),

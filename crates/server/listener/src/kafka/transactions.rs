@@ -5,8 +5,8 @@ mod describe;
 
 use quipu_access::{Action, Permission};
 use quipu_broker::OperationError;
-use quipu_groups::GroupError;
 use quipu_groups::transactions::{ConnectionId, Sender};
+use quipu_groups::{GroupError, Refusal};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnPartitionResult,
@@ -176,6 +176,11 @@ fn sender(id: String, producer: i64, epoch: i16, connection: ConnectionId) -> Se
 /// tells them apart.
 pub(super) fn error_code(call: &Call<'_>, id: &str, error: &GroupError) -> KafkaError {
     let general_code = groups::error_code(call, error);
+    // After this code, a client aborts and requests the next epoch. `ProducerFenced` is fatal.
+    if matches!(error, GroupError::Refused(Refusal::EpochExpired { .. })) {
+        return KafkaError::UnknownProducerId;
+    }
+
     let denial_of_id =
         ("permission", Permission { action: Action::Join, name: id.into() }.to_string());
     if error.code() == ErrorCode::Denied && error.fields().contains(&denial_of_id) {
