@@ -142,6 +142,7 @@ fn show_ports(layout: &Layout) {
 fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     let mut layout = load_existing(dir)?;
     connect::block_on(removed::record(&layout))?;
+    ensure_joinable(&layout, dir)?;
     let absent_node = layout.members().find(|node| !process::is_running(node)).map(|node| node.id);
 
     let node = layout.add(set)?;
@@ -157,6 +158,24 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     show_ports(&layout);
     output::note("ready; new topics use it, and existing replicas move at the next rebalance");
     Ok(())
+}
+
+/// A node joins through the metadata group. Half of the nodes can be a quorum of it, because a
+/// cluster of even size has a node that does not vote.
+fn ensure_joinable(layout: &Layout, dir: &Path) -> anyhow::Result<()> {
+    let members = layout.members().count();
+    let running = layout.members().filter(|node| process::is_running(node)).count();
+    if 2 * running >= members {
+        return Ok(());
+    }
+
+    let start = command(&format!("up --nodes {}", layout.nodes.len()), dir);
+    let message = format!(
+        "a node cannot join a cluster with {running} of {} running: resume any paused node, and \
+         start the others with `{start}`",
+        output::counted(members, "node")
+    );
+    Err(Failure::with_code(CONFLICT, message))
 }
 
 fn ensure_same_size(layout: &Layout, nodes: u64, dir: &Path) -> anyhow::Result<()> {
@@ -391,6 +410,17 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let layout = Layout::create(home.path(), 1, None, false, &[]).unwrap();
         assert_eq!(check_health(&layout, &[1]).unwrap_err().to_string(), "a node exited");
+    }
+
+    #[test]
+    fn no_node_is_added_to_a_stopped_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        Layout::create(home.path(), 3, None, false, &[]).unwrap();
+
+        let refused = add(home.path(), &[]).unwrap_err().to_string();
+
+        assert!(refused.contains("`quipu local up --nodes 3 --dir "), "{refused}");
+        assert_eq!(load_existing(home.path()).unwrap().nodes.len(), 3);
     }
 
     #[test]
