@@ -14,4 +14,5 @@ mod growing;
 mod invalid_records;
 mod producing;
 mod reading;
+mod redirects;
 mod warnings;

@@ -133,7 +133,7 @@ impl Sender {
                 self.stored_at = now;
                 AttemptResult::Stored(stored)
             }
-            Err(error) => self.handle_error(key, now, error),
+            Err(error) => self.handle_error(key, link.node, now, error),
         };
 
         // If the topic or the partition does not exist, its other batches fail too.
@@ -157,7 +157,13 @@ impl Sender {
 
     /// Decides what an error means for its batch. It also updates the partition's producer id,
     /// backoff and leader, and the cached metadata.
-    fn handle_error(&mut self, key: Key, now: Duration, error: Error) -> AttemptResult<Stored> {
+    fn handle_error(
+        &mut self,
+        key: Key,
+        sent_to: NodeId,
+        now: Duration,
+        error: Error,
+    ) -> AttemptResult<Stored> {
         let partition = self.partitions.get_mut(&key).expect("looked up by the caller");
         let client = &self.client;
         let view = &client.view;
@@ -205,7 +211,7 @@ impl Sender {
             }
             Retry::At(leader) => {
                 view.set_leader(&name, key.partition, leader);
-                partition.record_redirect(now, leader, error);
+                partition.record_redirect(now, sent_to, leader, error);
                 AttemptResult::Again(effect)
             }
             Retry::After(pause) => {

@@ -207,11 +207,19 @@ impl Partition {
         self.last_error = Some(error);
     }
 
-    /// Records a redirect to `leader`.
-    pub(super) fn record_redirect(&mut self, now: Duration, leader: NodeId, error: Error) {
-        // If `leader` is already the current leader, an earlier batch got the same redirect while
-        // this batch was in flight. Count the redirect only once.
-        if self.leader != Some(leader) {
+    /// Records that a batch for the node `sent_to` was redirected to `leader`. The two are the same
+    /// if the leader's address reaches another node.
+    pub(super) fn record_redirect(
+        &mut self,
+        now: Duration,
+        sent_to: NodeId,
+        leader: NodeId,
+        error: Error,
+    ) {
+        // An earlier batch may have got the same redirect while this batch was in flight. Count
+        // that redirect only once.
+        let is_counted = self.leader == Some(leader) && sent_to != leader;
+        if !is_counted {
             self.attempts.record_redirect(now);
             self.last_error = Some(error);
             self.leader = Some(leader);
