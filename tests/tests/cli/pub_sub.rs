@@ -414,7 +414,7 @@ async fn a_producer_is_warned_that_its_events_are_older_than_their_topic_keeps()
         let output = ended(command.envs(clock.variables()).spawn()?).await?;
         let stderr = said(&output);
         ensure!(output.status.success(), "{stderr}");
-        let is_told = stderr.contains("check the clock of this machine");
+        let is_told = stderr.contains("check the clocks of the nodes and of this machine");
         ensure!(is_told == (years > 0), "{years} years behind: {stderr}");
     }
     let labels = [r#"topic="readings""#];

@@ -346,8 +346,8 @@ impl Broker {
             tracing::warn!(
                 topic = %topic.name, partition = %route.partition.index, timestamp = %newest,
                 "received events that are older than this topic's retention time: the next \
-                 retention pass deletes them. Check the producer's clock. Before importing old \
-                 events, raise retention-time, or set timestamp-type=log-append"
+                 retention pass deletes them. Check the clocks of the producer and of the nodes. \
+                 Before importing old events, raise retention-time, or set timestamp-type=log-append"
             );
         }
         true

@@ -13,6 +13,8 @@ use crate::document;
 
 /// Clock differences below this are ignored.
 const CLOCK_DIFFERENCE_MAX_MS: u64 = 1_000;
+/// The same for the clock of this machine, which need not be synchronized as well as a node's.
+const OBSERVER_CLOCK_DIFFERENCE_MAX_MS: u64 = 300_000;
 
 /// What is wrong with nodes. `now_ms` is the cluster's time.
 pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
@@ -25,6 +27,7 @@ pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
     findings.extend(isolated(views));
     findings.extend(short_of_disk(views));
     findings.extend(clocks(views));
+    findings.extend(cluster_clock(views));
     findings.extend(releases(views));
     findings.extend(revocations(views));
     findings
@@ -206,6 +209,37 @@ fn clocks(views: &Views) -> Option<Finding> {
     ))
 }
 
+/// Reports that the clocks of all nodes are far from this machine's, which the nodes cannot detect.
+fn cluster_clock(views: &Views) -> Option<Finding> {
+    let (node, nearest) =
+        views.responses.iter().min_by_key(|(_, view)| view.clock_ahead_ms.unsigned_abs())?;
+    let difference_ms = nearest.clock_ahead_ms.unsigned_abs();
+    if difference_ms <= OBSERVER_CLOCK_DIFFERENCE_MAX_MS {
+        return None;
+    }
+
+    // Several clocks are less likely to be wrong than the one of this machine.
+    let (severity, place, subject) = if views.responses.len() == 1 {
+        (Severity::Warning, Place::Node(*node), "its clock is")
+    } else {
+        (Severity::Note, Place::Cluster, "the clocks of the nodes are")
+    };
+    let seconds = difference_ms / 1000;
+    let side = if nearest.clock_ahead_ms > 0 { "ahead of" } else { "behind" };
+    Some(Finding::new(
+        severity,
+        "clock-differs",
+        place,
+        format!(
+            "{subject} {seconds} s {side} that of the machine that runs {}: events can be rejected, \
+             or deleted early",
+            views.observer
+        ),
+        "compare the clocks with a reliable source, and synchronize the wrong ones (chrony, \
+         systemd-timesyncd)",
+    ))
+}
+
 /// Nodes of one release that run different binaries. Different releases have their own finding.
 pub fn mixed_builds(views: &Views, builds: &Builds) -> Option<Finding> {
     let is_one_release = views.nodes().windows(2).all(|pair| pair[0].version == pair[1].version);
@@ -378,6 +412,24 @@ mod tests {
         assert!(found.what.starts_with("its clock is 12.4 s ahead of node 3's"), "{}", found.what);
         ahead(&mut views, 2, i64::MIN);
         assert!(only(&views).what.contains("behind"), "no overflow");
+    }
+
+    #[test]
+    fn a_cluster_whose_clocks_are_all_far_from_this_machine_is_reported() {
+        for (nodes, ahead_ms, severity, what) in [
+            (1, 3_600_000, Severity::Warning, "its clock is 3600 s ahead of"),
+            (1, -3_600_000, Severity::Warning, "its clock is 3600 s behind"),
+            (3, 3_600_000, Severity::Note, "the clocks of the nodes are 3600 s ahead of"),
+        ] {
+            let mut views = samples::views(nodes);
+            for view in views.responses.values_mut() {
+                view.clock_ahead_ms = ahead_ms;
+            }
+
+            let found = only(&views);
+            assert_eq!(found.severity, severity);
+            assert!(found.what.starts_with(what), "{}", found.what);
+        }
     }
 
     #[test]

@@ -118,7 +118,8 @@ pub enum InvalidBatch {
     /// A timestamp too far ahead of the leader's clock.
     #[error(
         "timestamp {max} is {} s later than the latest timestamp currently accepted, {latest}: \
-         the producer's clock is ahead, or the time is not in milliseconds",
+         the producer's clock is ahead, the nodes' clocks are behind, or the time is not in \
+         milliseconds",
         max.get().saturating_sub(latest.get()) / 1_000
     )]
     #[op(InvalidTimestamp, timestamp = max, latest)]

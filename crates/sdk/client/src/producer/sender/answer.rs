@@ -106,7 +106,8 @@ impl Sender {
         if topic.claim_expiry_warning() {
             tracing::warn!(
                 "events for topic {:?} are older than its retention and will be deleted soon \
-                 after they are stored; check the clock of this machine",
+                 after they are stored; check the clocks of the nodes and of this machine, which \
+                 `quipu doctor` compares",
                 topic.name
             );
         }
