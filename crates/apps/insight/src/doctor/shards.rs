@@ -8,6 +8,9 @@ use quipu_types::{ShardId, named};
 use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 
+/// The replication factor of the shards that hold consumer groups, if there are enough nodes.
+const GROUP_REPLICAS: usize = 3;
+
 /// Shards with the same problem.
 #[derive(Default)]
 struct AffectedShards {
@@ -98,26 +101,43 @@ fn missing_for_quorum(views: &Views, shard: &ShardDescription) -> Option<Vec<u64
 /// shards has no quorum, unless that shard is empty.
 pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
     let mut blocking_shards = Vec::new();
+    let mut can_be_emptied = true;
     for shard in views.best().into_iter().flat_map(|cluster| &cluster.shards) {
         if !shard.is_empty
             && let Some(down) = missing_for_quorum(views, shard)
             && down.iter().any(|node| nodes.contains(node))
         {
             blocking_shards.push(shard.shard);
+            can_be_emptied &= holds_only_topics(views, shard);
         }
     }
 
-    if !blocking_shards.is_empty() {
-        return format!(
-            "quipu recover (a node cannot be replaced while there is no quorum in {}; check on the \
-             machines first that the cause is not the network)",
-            named("shard", &blocking_shards)
-        );
-    }
-    match nodes {
+    let replace = match nodes {
         [node] => format!("quipu node replace {node} (add a new node first if none is spare)"),
         _ => "quipu node replace NODE".to_owned(),
+    };
+    if blocking_shards.is_empty() {
+        return replace;
     }
+
+    let shards = named("shard", &blocking_shards);
+    if can_be_emptied {
+        return format!(
+            "{replace}, after deleting the topics in {shards}, which that command lists. The last \
+             resort is quipu recover, which keeps the events of surviving replicas, but leaves \
+             every topic with one replica"
+        );
+    }
+    format!(
+        "quipu recover (a node cannot be replaced while there is no quorum in {shards}; check on \
+         the machines first that the cause is not the network)"
+    )
+}
+
+/// Whether a shard holds neither the metadata nor consumer groups.
+fn holds_only_topics(views: &Views, shard: &ShardDescription) -> bool {
+    let group_replicas = views.nodes().len().min(GROUP_REPLICAS);
+    shard.shard != ShardId::METADATA.get() && shard.voters.len() < group_replicas
 }
 
 /// Whether any responding node knows of a leader that is alive.
@@ -234,6 +254,23 @@ mod tests {
         assert_eq!(kinds(&found), ["no-quorum: shards 0, 1, 2, 3"]);
         assert!(found[0].what.contains("nodes 2, 3"), "{}", found[0].what);
         assert!(found[0].advice.starts_with("start nodes 2, 3 again"), "{}", found[0].advice);
+    }
+
+    #[test]
+    fn deleting_topics_is_offered_before_a_recovery_if_only_topics_have_lost_their_quorum() {
+        for voters in [vec![3], vec![2, 3]] {
+            let mut views = samples::views(3);
+            samples::all(&mut views, |cluster| cluster.shards[3].voters.clone_from(&voters));
+
+            samples::kill(&mut views, 3);
+            let remedy = remedy_for_loss(&views, &[3]);
+            assert!(remedy.starts_with("quipu node replace 3"), "{remedy}");
+            assert!(remedy.contains("deleting the topics in shard 3"), "{remedy}");
+
+            samples::kill(&mut views, 2);
+            let remedy = remedy_for_loss(&views, &[2, 3]);
+            assert!(remedy.starts_with("quipu recover"), "{remedy}");
+        }
     }
 
     #[test]

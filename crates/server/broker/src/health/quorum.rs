@@ -60,14 +60,14 @@ impl fmt::Display for LostMajority {
             f,
             "replicas cannot be moved without a majority, and there is none in {}: start {} \
              again. This is the view of one node. If `quipu doctor` confirms it and the loss is \
-             permanent, stop the remaining nodes and run `quipu recover`",
+             permanent, ",
             named("shard", &self.shards),
             named("node", &self.down),
         )?;
         if !self.topics.is_empty() {
-            write!(f, ", or delete {} and repeat this command", named("topic", &self.topics))?;
+            write!(f, "delete {} and repeat this command, or ", named("topic", &self.topics))?;
         }
-        Ok(())
+        f.write_str("stop the remaining nodes and run `quipu recover`")
     }
 }
 
