@@ -276,6 +276,13 @@ impl Consensus {
         self.peers.is_up(node)
     }
 
+    /// Whether a node has not been up for a while. Use it for decisions with lasting effects:
+    /// [`Self::is_up`] is also false just after this node has started, or a connection has broken.
+    #[must_use]
+    pub fn is_confirmed_down(&self, node: NodeId) -> bool {
+        self.peers.is_confirmed_down(node)
+    }
+
     /// Whether a node is alive and can also connect to this node, as a leader must. Always true for
     /// this node.
     #[must_use]

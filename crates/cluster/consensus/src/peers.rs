@@ -327,6 +327,7 @@ impl Peers {
             return Some(Arc::clone(peer));
         }
         let peer = Arc::new(Peer::new(node));
+        peer.health().dialed_since = self.clock.monotonic();
         known.insert(node, Arc::clone(&peer));
         drop(known);
 

@@ -76,6 +76,9 @@ pub enum Command {
         topic: NewTopic,
         /// How shards are chosen.
         rule: Rule,
+        /// The nodes that the proposer sees as down. Shards that need them are avoided.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        down: BTreeSet<NodeId>,
         /// The naming rule against which the proposer checked the topic's name. The command is
         /// rejected if the cluster has another.
         name_rule: Option<String>,
@@ -104,6 +107,9 @@ pub enum Command {
         total: u32,
         /// How shards are chosen.
         rule: Rule,
+        /// The nodes that the proposer sees as down. Shards that need them are avoided.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        down: BTreeSet<NodeId>,
     },
     /// Sets the policy that topics matching a pattern inherit, replacing any previous policy for
     /// that pattern.
@@ -200,6 +206,9 @@ pub enum Command {
         replication: u8,
         /// How shards are chosen.
         rule: Rule,
+        /// The nodes that the proposer sees as down. Shards that need them are avoided.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        down: BTreeSet<NodeId>,
     },
     /// Allows nodes to write the formats of a level. A no-op if the cluster is already at that
     /// level.

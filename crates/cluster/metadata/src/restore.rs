@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quipu_access::{Issuer, Principal, Quota, QuotaTarget, Role, TokenId, TokenRecord, User};
 use quipu_types::announcement::Announcement;
 use quipu_types::schema::{SchemaId, SchemaSettings, Subject};
-use quipu_types::{QueueId, TopicId, TopicName};
+use quipu_types::{NodeId, QueueId, TopicId, TopicName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -28,8 +28,14 @@ const PART_BYTES: usize = 1 << 20;
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RestoreChange {
     /// Creates a topic, and assigns its partitions to shards. `record` already has its new id and
-    /// name, and `restoring` is set. `set` overrides its settings.
-    Topic { record: Box<TopicRecord>, set: Vec<Setting> },
+    /// name, and `restoring` is set. `set` overrides its settings. Shards that need the nodes in
+    /// `down` are avoided.
+    Topic {
+        record: Box<TopicRecord>,
+        set: Vec<Setting>,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        down: BTreeSet<NodeId>,
+    },
     /// Adds the entries that the cluster lacks.
     Settings { backup: String, entries: Vec<Entry> },
     /// Opens topics to clients, by clearing their `restoring`. The proposer has checked that all

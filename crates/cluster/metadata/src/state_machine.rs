@@ -100,8 +100,8 @@ fn execute(
             check_replication(&state.image, replication_factor)?;
             Outcome::ShardsCreated(create_shards(state, replication_factor, rule))
         }
-        Command::CreateTopic { topic, rule, name_rule } => {
-            return create_topic(state, version, topic, rule, name_rule.as_deref());
+        Command::CreateTopic { topic, rule, name_rule, down } => {
+            return create_topic(state, version, topic, rule, &down, name_rule.as_deref());
         }
         Command::ChangeNames(change) => {
             names::change(&mut state.image, change)?;
@@ -129,8 +129,8 @@ fn execute(
         Command::ChangeQueue { topic, name, change } => {
             Outcome::QueueChanged(queues::change(&mut state.image, topic, &name, &change)?)
         }
-        Command::AddPartitions { topic, total, rule } => {
-            return add_partitions(state, version, topic, total, rule);
+        Command::AddPartitions { topic, total, rule, down } => {
+            return add_partitions(state, version, topic, total, rule, &down);
         }
         Command::SetPolicy(policy) => Outcome::PolicySet(set_policy(&mut state.image, policy)?),
         Command::DeletePolicy { pattern } => {
@@ -165,8 +165,15 @@ fn execute(
         Command::FinishPartitionMove { topic, partition, by } => {
             partition_moves::finish(&mut state.image, topic, partition, by)?
         }
-        Command::SetReplication { topic, replication, rule } => {
-            return partition_moves::set_replication(state, version, topic, replication, rule);
+        Command::SetReplication { topic, replication, rule, down } => {
+            return partition_moves::set_replication(
+                state,
+                version,
+                topic,
+                replication,
+                rule,
+                &down,
+            );
         }
         Command::ChangeAccess(changes) => {
             state.image.access = Arc::new(state.image.access.changed(changes)?);
@@ -415,6 +422,7 @@ fn create_topic(
     version: MetadataVersion,
     new: NewTopic,
     rule: Rule,
+    down: &BTreeSet<NodeId>,
     name_rule: Option<&str>,
 ) -> Result<Outcome, Refusal> {
     if let Some(existing) = state.image.topic(&new.name) {
@@ -462,7 +470,7 @@ fn create_topic(
     config.check_name(&new.name)?;
 
     // All checks have passed, so the state may be modified from here on.
-    let partitions = place_partitions(state, replication, partition_count, rule);
+    let partitions = place_partitions(state, replication, partition_count, rule, down);
     let topic = TopicRecord {
         id: new.id,
         approval: approval::required(&state.image, &new.name, new.requested_by),
@@ -492,6 +500,7 @@ fn add_partitions(
     id: TopicId,
     total: u32,
     rule: Rule,
+    down: &BTreeSet<NodeId>,
 ) -> Result<Outcome, Refusal> {
     let known = find_topic_by_id(&state.image, id)?;
     debug_assert!(known.restoring.is_none(), "a topic gains no partitions during its restore");
@@ -516,7 +525,8 @@ fn add_partitions(
             // are enough nodes.
             check_replication(&state.image, topic.replication)?;
         }
-        topic.partitions.extend(place_partitions(state, topic.replication, total - before, rule));
+        let added = place_partitions(state, topic.replication, total - before, rule, down);
+        topic.partitions.extend(added);
         state.image.insert_topic(Arc::new(topic.clone()));
         state.image.version = version;
     }
@@ -541,21 +551,27 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
 
 /// Chooses a shard with the replication factor for each of `count` partitions. Creates shards if
 /// none has that factor.
+///
+/// A shard that has no majority without the nodes in `down` is chosen only if that is true of all.
 fn place_partitions(
     state: &mut State,
     replication_factor: u8,
     count: u32,
     rule: Rule,
+    down: &BTreeSet<NodeId>,
 ) -> Vec<ShardId> {
     if state.image.shards_with_factor(replication_factor).next().is_none() {
         create_shards(state, replication_factor, rule);
     }
 
     let image = &state.image;
-    let loads: Vec<(ShardId, usize)> = image
+    let (available, unavailable): (Vec<_>, Vec<_>) = image
         .shards_with_factor(replication_factor)
-        .map(|(shard, _)| (shard, image.partition_count(shard)))
-        .collect();
+        .partition(|(_, record)| record.has_majority_on(|node| !down.contains(&node)));
+    let candidates = if available.is_empty() { unavailable } else { available };
+
+    let loads: Vec<(ShardId, usize)> =
+        candidates.into_iter().map(|(shard, _)| (shard, image.partition_count(shard))).collect();
     placement::partitions(rule, &loads, count)
 }
 

@@ -310,7 +310,7 @@ impl Restorer {
         record.lineage = Some(Arc::new(lineage));
 
         let set = parse_settings(&request.config)?;
-        let change = RestoreChange::Topic { record, set };
+        let change = RestoreChange::Topic { record, set, down: self.node.metadata.down_nodes() };
         let outcome = if request.is_validate_only {
             self.node.metadata.preview_restore(change)?
         } else {

@@ -76,6 +76,8 @@ pub(crate) struct Peer {
 
 #[derive(Default)]
 pub(super) struct Health {
+    /// When this node began to dial the peer.
+    pub(super) dialed_since: Duration,
     /// Number of open streams that the peer initiated to this node.
     pub(super) incoming_streams: usize,
     pub(super) last_heard: Option<Duration>,

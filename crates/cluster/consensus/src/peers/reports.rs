@@ -103,6 +103,18 @@ impl Peers {
             .any(|peer| self.has_recent_message(peer) && peer.health().heard.contains(&node))
     }
 
+    /// Whether `node` is not up, and has been silent for so long that the reports of peers count.
+    /// The time before this node began to dial it is not silence.
+    pub(crate) fn is_confirmed_down(&self, node: NodeId) -> bool {
+        let Some(peer) = self.peer(node) else { return false };
+        let health = peer.health();
+        let silent_since = health.last_heard.unwrap_or(health.dialed_since);
+        drop(health);
+
+        let silence = self.clock.monotonic().saturating_sub(silent_since);
+        silence > 2 * self.config.silence_max && !self.is_up(node)
+    }
+
     /// Whether `witness` reported that it can no longer reach `node`.
     pub(crate) fn reports_lost(&self, witness: NodeId, node: NodeId) -> bool {
         self.peer(witness).is_some_and(|peer| peer.health().lost.contains(&node))

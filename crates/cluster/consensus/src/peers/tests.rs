@@ -1,4 +1,4 @@
-//! Which of two processes that claim to be the same node is accepted.
+//! Which of two processes that claim to be the same node is accepted, and when a peer is down.
 
 use quipu_runtime::Fatal;
 use quipu_types::{DirectoryId, Incarnation, StartHistory, StartId};
@@ -86,4 +86,26 @@ async fn an_earlier_process_replaces_neither_a_registered_one_nor_a_restart() {
     assert!(accepts_second(&earlier, &moved, 3));
     let restarted = process(2, &[1, 2, 3], "two:9292");
     assert!(!accepts_second(&restarted, &earlier, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_is_confirmed_down_only_after_it_had_time_to_respond() {
+    let tasks = TaskGroup::root("test", Fatal::new().0);
+    let own = process(1, &[9], "one:9292");
+    let peers = Peers::new(Config::default(), own, Arc::new(NoAddresses), Clock::system(), tasks);
+    let other = process(2, &[1], "two:9292");
+    let long_silence = 3 * peers.config().silence_max;
+
+    tokio::time::advance(long_silence).await;
+    assert!(!peers.is_confirmed_down(other.node), "it was never dialed");
+
+    let peer = peers.keep_connected(other.node).unwrap();
+    assert!(!peers.is_confirmed_down(other.node), "it was only just dialed");
+    tokio::time::advance(long_silence).await;
+    assert!(peers.is_confirmed_down(other.node));
+
+    peer.record_identity(&other, peers.clock().monotonic());
+    assert!(!peers.is_confirmed_down(other.node), "its connection has only just broken");
+    tokio::time::advance(long_silence).await;
+    assert!(peers.is_confirmed_down(other.node));
 }

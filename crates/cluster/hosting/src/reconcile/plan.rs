@@ -128,10 +128,11 @@ pub fn config(topic: &TopicConfig) -> PartitionConfig {
 
 #[cfg(test)]
 mod tests {
-    use quipu_metadata::placement::Rule;
-    use quipu_metadata::state_machine::{self, State};
+    use std::collections::BTreeSet;
     use std::sync::Arc;
 
+    use quipu_metadata::placement::Rule;
+    use quipu_metadata::state_machine::{self, State};
     use quipu_metadata::{
         Command, Founder, NewTopic, NodeRegistration, PartitionMove, Setting, TopicRecord,
     };
@@ -178,7 +179,12 @@ mod tests {
                 config: settings.collect::<Result<_, _>>().expect("valid"),
                 requested_by: None,
             };
-            commands.push(Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule: None });
+            commands.push(Command::CreateTopic {
+                topic,
+                rule: Rule::LeastLoaded,
+                name_rule: None,
+                down: BTreeSet::new(),
+            });
         }
         for (version, command) in (1..).zip(commands) {
             let applied = state_machine::apply(&mut state, MetadataVersion::new(version), command);

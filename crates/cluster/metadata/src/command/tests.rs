@@ -18,6 +18,7 @@ fn the_replicated_form_is_the_documented_one() {
         },
         rule: Rule::LeastLoaded,
         name_rule: None,
+        down: BTreeSet::new(),
     };
     let text = concat!(
         r#"{"v":1,"command":{"create-topic":{"topic":{"name":"fees","#,
@@ -32,7 +33,8 @@ fn the_replicated_form_is_the_documented_one() {
 #[test]
 fn the_replicated_form_of_more_partitions_is_the_documented_one() {
     let topic = TopicId::from_bytes([0xab; 16]);
-    let command = Command::AddPartitions { topic, total: 12, rule: Rule::LeastLoaded };
+    let command =
+        Command::AddPartitions { topic, total: 12, rule: Rule::LeastLoaded, down: BTreeSet::new() };
     let text = concat!(
         r#"{"v":1,"command":{"add-partitions":{"#,
         r#""topic":"abababab-abab-abab-abab-abababababab","total":12,"#,
@@ -78,7 +80,12 @@ fn the_replicated_form_of_moves_is_the_documented_one() {
             r#"finish-partition-move":{"topic":"@","partition":0,"by":7}"#,
         ),
         (
-            Command::SetReplication { topic, replication: 5, rule: Rule::LeastLoaded },
+            Command::SetReplication {
+                topic,
+                replication: 5,
+                rule: Rule::LeastLoaded,
+                down: BTreeSet::new(),
+            },
             r#"set-replication":{"topic":"@","replication":5,"rule":"least-loaded"}"#,
         ),
     ];

@@ -91,8 +91,12 @@ async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
             continue;
         }
 
-        let command =
-            Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
+        let command = Command::SetReplication {
+            topic: topic.id,
+            replication,
+            rule: Rule::LeastLoaded,
+            down: BTreeSet::new(),
+        };
         let Err(error) = propose(command).await else {
             tracing::info!(topic = %topic.name, replication, "raised the replication");
             return;

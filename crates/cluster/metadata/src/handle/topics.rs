@@ -1,9 +1,9 @@
 //! Changes of topics, and their previews.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_runtime::Deadline;
-use quipu_types::{MoveId, PartitionId, PartitionIndex, ShardId, TopicId, TopicName};
+use quipu_types::{MoveId, NodeId, PartitionId, PartitionIndex, ShardId, TopicId, TopicName};
 
 use super::Metadata;
 use crate::approval::Ticket;
@@ -28,7 +28,7 @@ impl Metadata {
         name_rule: Option<String>,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        self.propose(create_command(topic, name_rule), deadline).await?.try_into()
+        self.propose(self.create_command(topic, name_rule), deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::create_topic`] against the local image. It ignores the naming rule.
@@ -36,7 +36,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_create_topic(&self, topic: NewTopic) -> Result<TopicRecord, MetadataError> {
-        self.dry_run(create_command(topic, self.image().names.rule.clone()))?.try_into()
+        self.dry_run(self.create_command(topic, self.image().names.rule.clone()))?.try_into()
     }
 
     /// Approves a topic that waits for a change ticket, and returns the updated topic.
@@ -63,7 +63,12 @@ impl Metadata {
         total: u32,
         deadline: Deadline,
     ) -> Result<(TopicRecord, u32), MetadataError> {
-        let command = Command::AddPartitions { topic, total, rule: Rule::LeastLoaded };
+        let command = Command::AddPartitions {
+            topic,
+            total,
+            rule: Rule::LeastLoaded,
+            down: self.down_nodes(),
+        };
         self.propose(command, deadline).await?.try_into()
     }
 
@@ -76,7 +81,12 @@ impl Metadata {
         topic: TopicId,
         total: u32,
     ) -> Result<(TopicRecord, u32), MetadataError> {
-        let command = Command::AddPartitions { topic, total, rule: Rule::LeastLoaded };
+        let command = Command::AddPartitions {
+            topic,
+            total,
+            rule: Rule::LeastLoaded,
+            down: self.down_nodes(),
+        };
         self.dry_run(command)?.try_into()
     }
 
@@ -134,7 +144,12 @@ impl Metadata {
         replication: u8,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        let command = Command::SetReplication { topic, replication, rule: Rule::LeastLoaded };
+        let command = Command::SetReplication {
+            topic,
+            replication,
+            rule: Rule::LeastLoaded,
+            down: self.down_nodes(),
+        };
         self.propose(command, deadline).await?.try_into()
     }
 
@@ -147,7 +162,12 @@ impl Metadata {
         topic: TopicId,
         replication: u8,
     ) -> Result<(Image, TopicRecord), MetadataError> {
-        let command = Command::SetReplication { topic, replication, rule: Rule::LeastLoaded };
+        let command = Command::SetReplication {
+            topic,
+            replication,
+            rule: Rule::LeastLoaded,
+            down: self.down_nodes(),
+        };
         let (state, outcome) = self.apply_to_copy(command)?;
         Ok((state.image, outcome.try_into()?))
     }
@@ -211,8 +231,22 @@ impl Metadata {
     ) -> Result<TopicRecord, MetadataError> {
         self.dry_run(Command::AlterTopic { name, set, reset })?.try_into()
     }
-}
 
-fn create_command(topic: NewTopic, name_rule: Option<String>) -> Command {
-    Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule }
+    /// The nodes that the placement of new partitions avoids. Commands carry them, because
+    /// reachability is not replicated state.
+    #[must_use]
+    pub fn down_nodes(&self) -> BTreeSet<NodeId> {
+        // A node that is cut off sees all others as down, and its command may arrive later.
+        if self.missing_voters().is_some() {
+            return BTreeSet::new();
+        }
+
+        let consensus = &self.inner.consensus;
+        let image = self.image();
+        image.nodes.keys().copied().filter(|node| consensus.is_confirmed_down(*node)).collect()
+    }
+
+    fn create_command(&self, topic: NewTopic, name_rule: Option<String>) -> Command {
+        Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule, down: self.down_nodes() }
+    }
 }

@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use quipu_consensus::SnapshotCursor;
 use quipu_kv::{FaultHook, SimTables};
@@ -80,7 +82,7 @@ fn create(name: &str, id: u8) -> Command {
     let config = vec![Setting::parse("retention-time", "90d").unwrap()];
     let (name, id) = (TopicName::new(name).unwrap(), TopicId::from_bytes([id; 16]));
     let topic = NewTopic { name, id, partitions: 3, replication: None, config, requested_by: None };
-    Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule: None }
+    Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule: None, down: BTreeSet::new() }
 }
 
 fn delete(name: &str) -> Command {

@@ -4,10 +4,10 @@
 //! target shard copies the partition and reports when the copy is complete. Until then only the
 //! current shard is authoritative. To cancel a move, move the partition to its current shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quipu_types::{MetadataVersion, MoveId, PartitionIndex, ShardId, TopicId};
+use quipu_types::{MetadataVersion, MoveId, NodeId, PartitionIndex, ShardId, TopicId};
 
 use super::{State, check_replication, find_topic_by_id, place_partitions};
 use crate::command::Outcome;
@@ -70,6 +70,7 @@ pub(super) fn set_replication(
     id: TopicId,
     replication: u8,
     rule: Rule,
+    down: &BTreeSet<NodeId>,
 ) -> Result<Outcome, Refusal> {
     let old_topic = find_topic_by_id(&state.image, id)?;
     check_replication(&state.image, replication)?;
@@ -105,7 +106,7 @@ pub(super) fn set_replication(
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
 
     // All checks have passed, so the state may be modified from here on.
-    let targets = place_partitions(state, replication, count, rule);
+    let targets = place_partitions(state, replication, count, rule, down);
     for (index, shard) in moving.into_iter().zip(targets) {
         set_target(&mut topic, index, shard, version);
     }

@@ -1,6 +1,6 @@
 //! The steps of a restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use quipu_access::Change;
 use quipu_types::limits::CLUSTER_QUEUES_MAX;
 use quipu_types::queue::QueueError;
 use quipu_types::schema::NUMBER_MAX;
-use quipu_types::{MetadataVersion, MoveId, TopicName};
+use quipu_types::{MetadataVersion, MoveId, NodeId, TopicName};
 
 use super::queues::queue_count;
 use super::{
@@ -43,8 +43,8 @@ pub(super) fn change(
     change: RestoreChange,
 ) -> Result<Outcome, Refusal> {
     match change {
-        RestoreChange::Topic { record, set } => {
-            let topic = place_topic(state, version, *record, &set)?;
+        RestoreChange::Topic { record, set, down } => {
+            let topic = place_topic(state, version, *record, &set, &down)?;
             state.image.insert_topic(Arc::new(topic.clone()));
             Ok(Outcome::TopicCreated(topic))
         }
@@ -102,6 +102,7 @@ fn place_topic(
     version: MetadataVersion,
     mut topic: TopicRecord,
     set: &[Setting],
+    down: &BTreeSet<NodeId>,
 ) -> Result<TopicRecord, Refusal> {
     let image = &state.image;
     let mark = match &topic.restoring {
@@ -154,7 +155,8 @@ fn place_topic(
     topic = altered_topic(&topic, set, &[])?;
 
     // All checks have passed, so the state may be modified from here on.
-    topic.partitions = place_partitions(state, replication, partition_count, Rule::LeastLoaded);
+    topic.partitions =
+        place_partitions(state, replication, partition_count, Rule::LeastLoaded, down);
     // A shard receives a restored partition with the commands of a partition move, so each
     // partition needs a move id.
     topic.arrived = topic

@@ -11,6 +11,7 @@ use super::*;
 mod approval;
 mod compaction;
 mod creation;
+mod down_nodes;
 mod elastic;
 mod erasures;
 mod joining;
@@ -110,7 +111,7 @@ fn topic_with(
     let config = settings(config);
     let topic =
         NewTopic { name: name(text), id, partitions, replication, config, requested_by: None };
-    Command::CreateTopic { topic, rule: RULE, name_rule: None }
+    Command::CreateTopic { topic, rule: RULE, name_rule: None, down: BTreeSet::new() }
 }
 
 fn settings(config: &[(&str, &str)]) -> Vec<Setting> {

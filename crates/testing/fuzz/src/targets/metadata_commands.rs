@@ -1,6 +1,6 @@
 //! Commands of the metadata group, decoded and applied.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -237,14 +237,14 @@ pub(super) fn later() -> Vec<Command> {
     let set = vec![setting("segment-bytes", "64MiB"), setting("min-acks", "quorum")];
     let (index, shard) = (PartitionIndex::new, ShardId::new);
     vec![
-        Command::CreateTopic { topic: new, rule, name_rule: None },
+        Command::CreateTopic { topic: new, rule, name_rule: None, down: BTreeSet::new() },
         Command::AlterTopic { name: name.clone(), set, reset: vec![ConfigKey::RetentionTime] },
-        Command::AddPartitions { topic, total: 9, rule },
+        Command::AddPartitions { topic, total: 9, rule, down: BTreeSet::new() },
         register(4),
         Command::CreateShards { replication_factor: 1, rule },
         Command::MovePartitions { topic, to: BTreeMap::from([(index(0), shard(2))]) },
         Command::FinishPartitionMove { topic, partition: index(0), by: MoveId::new(11) },
-        Command::SetReplication { topic, replication: 1, rule },
+        Command::SetReplication { topic, replication: 1, rule, down: BTreeSet::new() },
         Command::FinalizeLevel { level: FormatLevel::FIRST },
         Command::DeleteTopic { name, id: Some(topic) },
     ]

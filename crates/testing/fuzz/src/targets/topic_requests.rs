@@ -1,6 +1,6 @@
 //! Topic requests, from decoding to the metadata state machine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
@@ -45,7 +45,12 @@ fn command(which: u8, message: Bytes) -> Result<Command, String> {
             let partitions = request.partitions.clamp(1, PARTITIONS_MAX);
             let name = TopicName::new(&request.name).map_err(text)?;
             let topic = NewTopic::parse(name, partitions, replication, request.config);
-            Ok(Command::CreateTopic { topic: topic.map_err(text)?, rule: RULE, name_rule: None })
+            Ok(Command::CreateTopic {
+                topic: topic.map_err(text)?,
+                rule: RULE,
+                name_rule: None,
+                down: BTreeSet::new(),
+            })
         }
         1 => {
             let request = decode::<v1::AlterTopicRequest>(message)?;
@@ -58,7 +63,12 @@ fn command(which: u8, message: Bytes) -> Result<Command, String> {
             let request = decode::<v1::AddPartitionsRequest>(message)?;
             let total = request.total.min(PARTITIONS_MAX);
             TopicName::new(&request.name).map_err(text)?;
-            Ok(Command::AddPartitions { topic: samples::topic(), total, rule: RULE })
+            Ok(Command::AddPartitions {
+                topic: samples::topic(),
+                total,
+                rule: RULE,
+                down: BTreeSet::new(),
+            })
         }
         _ => {
             let request = decode::<v1::DeleteTopicRequest>(message)?;

@@ -27,6 +27,7 @@ fn requested(text: &str, id: u8) -> Command {
         topic: NewTopic { requested_by: Some(user("dev")), ..topic },
         rule,
         name_rule: None,
+        down: BTreeSet::new(),
     }
 }
 

@@ -321,7 +321,7 @@ fn the_shard_of_consumer_groups_grows_with_the_cluster() {
 
     // An existing topic with one replica can still get more partitions.
     let id = TopicId::from_bytes([1; 16]);
-    let more = Command::AddPartitions { topic: id, total: 5, rule: RULE };
+    let more = Command::AddPartitions { topic: id, total: 5, rule: RULE, down: BTreeSet::new() };
     run(&mut state, more).expect("add partitions");
     assert_eq!(state.image.topic_by_id(&id).expect("the topic exists").partitions.len(), 5);
 }

@@ -20,7 +20,7 @@ pub(super) fn arrive(of: u8, index: u32, by: u64) -> Command {
 }
 
 pub(super) fn replicate(of: u8, replication: u8) -> Command {
-    Command::SetReplication { topic: id(of), replication, rule: RULE }
+    Command::SetReplication { topic: id(of), replication, rule: RULE, down: BTreeSet::new() }
 }
 
 fn record(state: &State) -> TopicRecord {

@@ -33,7 +33,12 @@ fn set_rule(rule: Option<&str>) -> Command {
 
 fn under_rule(name_rule: &str) -> Command {
     let Command::CreateTopic { topic, rule, .. } = topic("new", 3, 1, None) else { unreachable!() };
-    Command::CreateTopic { topic, rule, name_rule: Some(name_rule.to_owned()) }
+    Command::CreateTopic {
+        topic,
+        rule,
+        name_rule: Some(name_rule.to_owned()),
+        down: BTreeSet::new(),
+    }
 }
 
 #[test]

@@ -3,7 +3,12 @@
 use super::*;
 
 pub(super) fn add(id: u8, total: u32) -> Command {
-    Command::AddPartitions { topic: TopicId::from_bytes([id; 16]), total, rule: RULE }
+    Command::AddPartitions {
+        topic: TopicId::from_bytes([id; 16]),
+        total,
+        rule: RULE,
+        down: BTreeSet::new(),
+    }
 }
 
 fn partitions(state: &State, text: &str) -> Vec<ShardId> {

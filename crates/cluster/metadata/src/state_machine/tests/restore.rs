@@ -27,7 +27,7 @@ fn fees_of(source: &State, backup: &str, is_whole_cluster: bool) -> Command {
     let mut record: Box<TopicRecord> = decode(saved.as_bytes()).expect("decode");
     let mark = Restoring { backup: backup.into(), source: record.id, is_whole_cluster };
     (record.id, record.restoring) = (NEW, Some(Arc::new(mark)));
-    step(RestoreChange::Topic { record, set: Vec::new() })
+    step(RestoreChange::Topic { record, set: Vec::new(), down: BTreeSet::new() })
 }
 
 fn settings_of(source: &State) -> Vec<Command> {
@@ -73,7 +73,7 @@ fn a_marked_topic_belongs_to_its_restore_until_that_finishes() {
     for other in [fees_of(&source, "b", true), fees_of(&source, "a", false)] {
         assert_eq!(refusal(&mut state, other), ErrorCode::RestoreConflict);
     }
-    let grow = Command::AddPartitions { topic: NEW, total: 3, rule: RULE };
+    let grow = Command::AddPartitions { topic: NEW, total: 3, rule: RULE, down: BTreeSet::new() };
     assert_eq!(refusal(&mut state, grow.clone()), ErrorCode::TopicRestoring);
     let with_deleted = step(RestoreChange::Finish(vec![NEW, TopicId::from_bytes([8; 16])]));
     assert_eq!(refusal(&mut state, with_deleted), ErrorCode::UnknownTopicId);

@@ -97,7 +97,11 @@ fn only_topics_that_lacked_nodes_grow_with_the_cluster() {
     let growing: Vec<TopicId> = growing_topics(&state.image).iter().map(|topic| topic.id).collect();
     assert_eq!(growing, [1, 2].map(|id| TopicId::from_bytes([id; 16])));
     for (topic, replication) in growing.into_iter().zip([1, 3]) {
-        run(&mut state, Command::SetReplication { topic, replication, rule: RULE }).expect("set");
+        run(
+            &mut state,
+            Command::SetReplication { topic, replication, rule: RULE, down: BTreeSet::new() },
+        )
+        .expect("set");
     }
     assert_eq!(growing_topics(&state.image).len(), 0, "a factor that was set is final");
 }

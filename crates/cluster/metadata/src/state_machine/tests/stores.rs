@@ -13,7 +13,7 @@ fn store(name: &str, settings: &[(&str, &str)]) -> Command {
     let settings = settings.iter().chain(&[("streams", "on")]);
     topic.config =
         settings.map(|(key, value)| Setting::parse(key, value).expect("valid")).collect();
-    Command::CreateTopic { topic, rule, name_rule: None }
+    Command::CreateTopic { topic, rule, name_rule: None, down: BTreeSet::new() }
 }
 
 #[test]
@@ -57,7 +57,12 @@ fn changes_that_would_break_streams_are_refused() {
     for (name, setting) in changes.chain([("plain", ("streams", "on"))]) {
         assert_eq!(refusal(&mut state, alter(name, &[setting], &[])), ErrorCode::InvalidConfig);
     }
-    let grow = Command::AddPartitions { topic: STORE, total: 13, rule: Rule::LeastLoaded };
+    let grow = Command::AddPartitions {
+        topic: STORE,
+        total: 13,
+        rule: Rule::LeastLoaded,
+        down: BTreeSet::new(),
+    };
     assert_eq!(refusal(&mut state, grow), ErrorCode::InvalidPartitions);
     let alias = NameChange::SetAlias { name: name("all"), topics: vec![name("cases")] };
     assert_eq!(refusal(&mut state, Command::ChangeNames(alias)), ErrorCode::InvalidAlias);
