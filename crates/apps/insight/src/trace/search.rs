@@ -5,10 +5,11 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::queue::{Queue, Queues};
-use quipu_client::{Admin, Error, ErrorCode, GroupDescription, TopicPartition};
+use quipu_client::{Admin, Error, ErrorCode, GroupDescription, Retry, TopicPartition};
 use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
 use quipu_types::limits::SEARCH_CALLS_MAX;
@@ -209,9 +210,14 @@ impl<'a> Search<'a> {
 
         while self.is_wanted(&partition.topic) {
             let page = match search.next_page().await {
-                // The searches of other partitions used the quota until this call timed out.
-                Err(error) if waited_for_fetch_quota(&error) => continue,
-                page => page?,
+                Ok(page) => page,
+                Err(error) => {
+                    // The searches of other partitions may have used the quota. A call fails
+                    // without waiting if the pause is longer than its timeout.
+                    let pause = fetch_quota_pause(&error).ok_or(error)?;
+                    tokio::time::sleep(pause).await;
+                    continue;
+                }
             };
             let Some(page) = page else { break };
 
@@ -251,21 +257,21 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether a call timed out on the quota on fetching. Unlike a quota on connections, that quota
-/// becomes available again by waiting.
-fn waited_for_fetch_quota(error: &Error) -> bool {
-    let Error::Timeout(timeout) = error else { return false };
-    let Some(Error::Server(last)) = &timeout.last else { return false };
-    last.fields.get("quota").is_some_and(|quota| quota == "fetch")
+/// The pause that the node requests, if a call timed out on the quota on fetching. Unlike a quota
+/// on connections, that quota becomes available again by waiting.
+fn fetch_quota_pause(error: &Error) -> Option<Duration> {
+    let Error::Timeout(timeout) = error else { return None };
+    let Some(Error::Server(last)) = &timeout.last else { return None };
+    let Retry::After(pause) = last.retry else { return None };
+    last.fields.get("quota").is_some_and(|quota| quota == "fetch").then_some(pause)
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::time::Duration;
 
     use quipu_client::{ServerError, TimeoutError};
-    use quipu_types::{Effect, Retry};
+    use quipu_types::Effect;
 
     use super::*;
 
@@ -291,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_search_waits_for_the_quota_on_fetching_but_not_for_a_connection() {
-        assert!(waited_for_fetch_quota(&timeout_on("fetch")));
-        assert!(!waited_for_fetch_quota(&timeout_on("connections")));
+        assert_eq!(fetch_quota_pause(&timeout_on("fetch")), Some(Duration::from_secs(1)));
+        assert_eq!(fetch_quota_pause(&timeout_on("connections")), None);
     }
 }
