@@ -18,7 +18,13 @@ const TOLERANCE_PERCENT: u64 = 25;
 /// balanced.
 #[must_use]
 pub fn plan(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
-    placement::rebalance(&sites(image, is_reachable), &weighted_shards(image))
+    let mut moves = placement::rebalance(&sites(image, is_reachable), &weighted_shards(image));
+
+    // A replica on an unreachable node still occupies its rack.
+    let all_sites = sites(image, |_| true);
+    let racks = Racks::of(&all_sites);
+    moves.retain(|it| racks.crowding(&it.to) <= racks.crowding(&image.replica_nodes(it.shard)));
+    moves
 }
 
 /// Whether the load is uneven enough to justify automatic rebalancing.

@@ -590,6 +590,13 @@ pub(crate) mod tests {
         }
     }
 
+    /// Assigns racks to the nodes, in the order of their ids.
+    pub(crate) fn set_racks(image: &mut Image, racks: &[&str]) {
+        for (record, rack) in image.nodes.values_mut().zip(racks.iter().copied()) {
+            rack.clone_into(&mut record.rack);
+        }
+    }
+
     pub(crate) fn topic(name: &str, id: u8, shards: &[u32]) -> Arc<TopicRecord> {
         Arc::new(TopicRecord {
             id: TopicId::from_bytes([id; 16]),

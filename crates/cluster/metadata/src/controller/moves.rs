@@ -192,7 +192,6 @@ fn live_sites(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<Site> {
 fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
     let may_host =
         |node: &NodeId| image.nodes.get(node).is_some_and(|record| record.state.may_host());
-    let sites = live_sites(image, &is_alive);
     let mut placements: BTreeMap<ShardId, Placed> = BTreeMap::new();
     for (shard, record) in &image.shards {
         placements.insert(
@@ -220,6 +219,8 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
             continue;
         }
 
+        // A replica on an unreachable node still occupies its rack.
+        let sites = live_sites(image, |node| is_alive(node) || nodes.contains(&node));
         let existing: Vec<Placed> = placements.values().cloned().collect();
         let Some(to) =
             placement::replace(&sites, &existing, replication_factor, &nodes, &leaving_nodes)
@@ -281,7 +282,7 @@ mod tests {
 
     use super::*;
     use crate::image::PlannedMoves;
-    use crate::image::tests::{node_record, topic};
+    use crate::image::tests::{node_record, set_racks, topic};
     use crate::refusal::Refusal;
 
     fn image(shards: &[[u64; 3]], nodes: u64, leaving: &[u64]) -> Image {
@@ -317,6 +318,13 @@ mod tests {
         assert!(due[0].to.contains(&NodeId::new(5)), "the emptiest node: {due:?}");
         let dead = next_moves(&image, |node| node != NodeId::new(5));
         assert!(dead.iter().all(|due| !due.to.contains(&NodeId::new(5))), "{dead:?}");
+    }
+
+    #[test]
+    fn an_evacuation_avoids_the_rack_of_a_replica_that_is_down() {
+        let mut image = image(&[[1, 2, 3]], 5, &[3]);
+        set_racks(&mut image, &["a", "b", "c", "b", "c"]);
+        assert_eq!(next_moves(&image, |node| node != NodeId::new(2)), [to(1, [1, 2, 5])]);
     }
 
     #[test]

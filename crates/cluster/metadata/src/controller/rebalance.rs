@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
     use crate::image::ShardRecord;
-    use crate::image::tests::node_record;
+    use crate::image::tests::{node_record, set_racks};
 
     const AFTER: Duration = Duration::from_secs(60);
 
@@ -184,5 +184,13 @@ mod tests {
         for shard in [1, 4].map(ShardId::new) {
             assert!(moves.iter().any(|one| one.shard == shard), "{moves:?}");
         }
+    }
+
+    #[test]
+    fn a_rebalance_avoids_the_rack_of_a_replica_that_is_down() {
+        let mut image = image();
+        set_racks(&mut image, &["a", "b", "c", "a"]);
+        let moves = balance::plan(&image, |node| node != NodeId::new(1));
+        assert!(moves.iter().all(|one| !one.to.contains(&NodeId::new(4))), "{moves:?}");
     }
 }
