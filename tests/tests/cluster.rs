@@ -6,5 +6,6 @@ mod catch_up;
 mod elasticity;
 mod many_partitions;
 mod membership;
+mod racks;
 mod rebuild;
 pub(crate) mod recover;

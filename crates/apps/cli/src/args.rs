@@ -42,7 +42,8 @@ pub use audit::{AuditExportArgs, AuditPeriod, AuditTailArgs, AuditVerb, AuditVer
 pub use backup::{BackupLocation, BackupVerb, KeepArgs, RestoreArgs};
 pub use catalog::CatalogVerb;
 pub use cluster::{
-    ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, NameRuleVerb, ScaleArgs, UpgradeVerb,
+    ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, LeaderRacksVerb, NameRuleVerb, ScaleArgs,
+    UpgradeVerb,
 };
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;

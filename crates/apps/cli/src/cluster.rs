@@ -12,7 +12,7 @@ mod upgrade;
 
 pub(crate) use apply::read;
 
-use crate::args::{ClusterVerb, Format, Global};
+use crate::args::{ClusterVerb, Format, Global, LeaderRacksVerb};
 use crate::confirm::confirm;
 use crate::output::optional;
 use crate::{connect, output, waiting};
@@ -41,6 +41,7 @@ pub fn run(global: &Global, verb: ClusterVerb) -> anyhow::Result<()> {
             ClusterVerb::Scale(args) => scale::run(global, args).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
             ClusterVerb::Apply(args) => apply::apply(global, &admin().await?, &args).await,
+            ClusterVerb::LeaderRacks(verb) => leader_racks(global, &admin().await?, verb).await,
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,
             ClusterVerb::Upgrade(verb) => upgrade::run(global, &admin().await?, verb).await,
         }
@@ -74,6 +75,30 @@ async fn rebalance(
         show_moves(global, &moves)?;
     }
     if no_wait { Ok(()) } else { waiting::for_moves(admin, None).await }
+}
+
+async fn leader_racks(global: &Global, admin: &Admin, verb: LeaderRacksVerb) -> anyhow::Result<()> {
+    match verb {
+        LeaderRacksVerb::Show => {
+            let racks = admin.leader_racks().await?;
+            if global.output == Format::Json {
+                return output::json(&serde_json::json!({ "racks": racks }));
+            }
+            if racks.is_empty() {
+                output::note("no leader racks are set");
+            }
+            racks.iter().try_for_each(|rack| output::line(rack))?;
+        }
+        LeaderRacksVerb::Set { racks } => {
+            admin.set_leader_racks(racks).await?;
+            output::note("the leader racks are set: `quipu cluster rebalance` applies them now");
+        }
+        LeaderRacksVerb::Remove => {
+            admin.set_leader_racks(Vec::new()).await?;
+            output::note("the preference is removed: `quipu cluster rebalance` spreads leaders");
+        }
+    }
+    Ok(())
 }
 
 fn show_moves(global: &Global, moves: &[ReplicaMove]) -> anyhow::Result<()> {

@@ -18,7 +18,10 @@ const TOLERANCE_PERCENT: u64 = 25;
 /// balanced.
 #[must_use]
 pub fn plan(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
-    let mut moves = placement::rebalance(&sites(image, is_reachable), &weighted_shards(image));
+    let leader_nodes: Vec<NodeId> =
+        image.nodes.keys().copied().filter(|node| image.is_in_leader_rack(*node)).collect();
+    let mut moves =
+        placement::rebalance(&sites(image, is_reachable), &weighted_shards(image), &leader_nodes);
 
     // A replica on an unreachable node still occupies its rack.
     let all_sites = sites(image, |_| true);
@@ -27,9 +30,23 @@ pub fn plan(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> Vec<Replica
     moves
 }
 
+/// Whether there is a reason to rebalance automatically.
+pub(crate) fn is_due(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+    is_uneven(image, &is_reachable)
+        || is_crowded(image, &is_reachable)
+        || has_misplaced_leader(image)
+}
+
+/// Whether a shard has a replica in the leader racks, but its preferred leader elsewhere.
+fn has_misplaced_leader(image: &Image) -> bool {
+    image.shards.values().any(|record| {
+        let position = record.replicas.iter().position(|(_, node)| image.is_in_leader_rack(*node));
+        position.is_some_and(|position| position > 0)
+    })
+}
+
 /// Whether the load is uneven enough to justify automatic rebalancing.
-#[must_use]
-pub(crate) fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
     let shards = weighted_shards(image);
     let load = |node: NodeId| -> u64 {
         shards.iter().filter(|shard| shard.nodes.contains(&node)).map(|shard| shard.weight).sum()
@@ -43,7 +60,7 @@ pub(crate) fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) ->
 }
 
 /// Whether the replicas of any shard could be spread better over the racks.
-pub(crate) fn is_crowded(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+fn is_crowded(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
     let sites = sites(image, is_reachable);
     let racks = Racks::of(&sites);
     image.shards.values().any(|record| racks.can_spread(&record.nodes()))

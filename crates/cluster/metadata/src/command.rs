@@ -178,6 +178,8 @@ pub enum Command {
     },
     /// Replaces the list of planned replica moves.
     PlanMoves(PlannedMoves),
+    /// Replaces the racks whose nodes are preferred as leaders.
+    SetLeaderRacks(BTreeSet<String>),
     /// Starts moving partitions of a topic to other shards with the same replication factor. If the
     /// target is the partition's current shard, any move in progress is cancelled and nothing else
     /// changes.
@@ -424,6 +426,8 @@ pub enum Outcome {
     ShardSettled(ShardRecord),
     /// The plan was stored.
     MovesPlanned,
+    /// The leader racks were stored.
+    LeaderRacksSet,
     /// The updated topic, whose partitions are moving.
     PartitionsMoving(TopicRecord),
     /// The target shard now hosts the partition.

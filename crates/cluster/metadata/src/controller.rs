@@ -191,10 +191,8 @@ fn factor_needing_shards(image: &Image) -> Option<u8> {
     // Leaderships are balanced by weight, so some nodes may permanently lead fewer than
     // `shards_per_node` shards. Cap the total number of shards. Otherwise new shards would be
     // created for those nodes indefinitely.
-    let per_node = usize::try_from(image.shards_per_node).unwrap_or(usize::MAX);
-    let shards_max = per_node.saturating_mul(image.hosts().count());
     factors.into_iter().find(|replication_factor| {
-        image.shards_with_factor(*replication_factor).count() < shards_max
+        image.shard_deficit(*replication_factor) > 0
             && !state_machine::missing_shards(image, *replication_factor, Rule::LeastLoaded)
                 .is_empty()
     })

@@ -68,6 +68,8 @@ pub struct Image {
     pub last_backup_ms: Option<i64>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
+    /// The racks whose nodes are preferred as leaders. Empty if there is no preference.
+    pub leader_racks: BTreeSet<String>,
     /// The shards that coordinate consumer groups, indexed by *slice*. A slice is one of a fixed
     /// number of hash buckets for group names, and a shard may have several. Empty until shards
     /// exist.
@@ -440,6 +442,23 @@ impl Image {
             .iter()
             .filter(|(_, record)| record.state.may_host())
             .map(|(node, record)| (*node, record))
+    }
+
+    /// Whether a node is in one of the leader racks.
+    pub(crate) fn is_in_leader_rack(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|record| self.leader_racks.contains(&record.rack))
+    }
+
+    /// Moves the nodes of the leader racks to the front, and otherwise keeps the order.
+    pub(crate) fn prefer_leader_racks(&self, nodes: &mut [NodeId]) {
+        nodes.sort_by_key(|node| !self.is_in_leader_rack(*node));
+    }
+
+    /// The number of shards with a replication factor that the cluster lacks for its size.
+    pub(crate) fn shard_deficit(&self, replication_factor: u8) -> usize {
+        let per_node = usize::try_from(self.shards_per_node).unwrap_or(usize::MAX);
+        let wanted = per_node.saturating_mul(self.hosts().count());
+        wanted.saturating_sub(self.shards_with_factor(replication_factor).count())
     }
 
     /// The shards that have a replica on a node, including outgoing replicas.

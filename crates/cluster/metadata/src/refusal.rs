@@ -281,6 +281,16 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
     },
+    /// No node that may hold replicas is in the rack.
+    #[error(
+        "no node of rack {rack:?} can lead: use a rack that `quipu node list` shows, or \
+         set node.rack"
+    )]
+    #[op(InvalidPlacement, rack)]
+    UnknownRack {
+        /// The first 100 characters of the rack's name.
+        rack: String,
+    },
     /// No shard has the id.
     #[error("there is no shard {shard}")]
     #[op(UnknownShard, shard)]

@@ -247,8 +247,7 @@ fn member_at(image: &Image, address: &str, is_alive: impl Fn(NodeId) -> bool) ->
 
 fn needs_rebalance(image: &Image) -> bool {
     let all_reachable = |_| true;
-    (balance::is_uneven(image, all_reachable) || balance::is_crowded(image, all_reachable))
-        && !balance::plan(image, all_reachable).is_empty()
+    balance::is_due(image, all_reachable) && !balance::plan(image, all_reachable).is_empty()
 }
 
 fn has_three_nodes(image: &Image) -> bool {

@@ -159,6 +159,7 @@ fn execute(
             moves::settle(&mut state.image, shard, &replicas, as_of)?
         }
         Command::PlanMoves(planned) => moves::plan(&mut state.image, planned)?,
+        Command::SetLeaderRacks(racks) => nodes::set_leader_racks(&mut state.image, racks)?,
         Command::MovePartitions { topic, to } => {
             return partition_moves::begin(&mut state.image, version, topic, &to);
         }
@@ -375,13 +376,22 @@ pub(crate) fn missing_shards(
     replication_factor: u8,
     rule: Rule,
 ) -> Vec<Vec<NodeId>> {
-    placement::shards(
+    let mut sets = placement::shards(
         rule,
         &sites(image),
         &placed(image),
         replication_factor,
         image.shards_per_node,
-    )
+    );
+
+    if !image.leader_racks.is_empty() {
+        // The nodes of other racks lead no shards on purpose, which is no reason to create more.
+        sets.truncate(image.shard_deficit(replication_factor));
+        for set in &mut sets {
+            image.prefer_leader_racks(set);
+        }
+    }
+    sets
 }
 
 /// The replica sets of the existing shards.

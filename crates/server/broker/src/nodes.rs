@@ -1,5 +1,6 @@
 //! Operator commands that change the state of nodes and the placement of replicas.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use quipu_metadata::NodeState;
@@ -322,13 +323,45 @@ impl Broker {
         Ok(())
     }
 
-    /// The moves that would balance replicas over the nodes, as far as this node knows.
+    /// The leader racks, including every change that was made before the call.
+    pub(crate) async fn leader_racks(
+        &self,
+        deadline: Deadline,
+    ) -> Result<BTreeSet<String>, ClusterChangeError> {
+        if !self.node.confirm_image(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
+        Ok(self.image().leader_racks.clone())
+    }
+
+    /// Replaces the leader racks. A rejected request changes nothing.
+    pub(crate) async fn set_leader_racks(
+        &self,
+        racks: BTreeSet<String>,
+        deadline: Deadline,
+    ) -> Result<(), ClusterChangeError> {
+        // An outdated image could lack the rack of a new node.
+        if !self.node.confirm_image(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
+        Ok(self.node.metadata.set_leader_racks(racks, deadline).await?)
+    }
+
+    /// The moves that would balance replicas over the nodes.
     ///
     /// # Errors
-    /// `Isolated` if this node cannot know which nodes are alive.
-    pub(crate) fn preview_rebalance(&self) -> Result<Vec<MoveView>, ClusterChangeError> {
+    /// If this node cannot know which nodes are alive, or the metadata group does not respond.
+    pub(crate) async fn preview_rebalance(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<MoveView>, ClusterChangeError> {
+        self.check_isolation(&self.image())?;
+        // An outdated image could lack the leader racks that were just set.
+        if !self.node.confirm_image(deadline).await {
+            return Err(MetadataError::ControllerUnavailable.into());
+        }
+
         let image = self.image();
-        self.check_isolation(&image)?;
         let moves = balance::plan(&image, |node| self.node.consensus.is_alive(node));
         Ok(moves.iter().map(|planned| move_view(&image, planned)).collect())
     }
@@ -348,7 +381,7 @@ impl Broker {
             return Err(ClusterChangeError::InvalidAtOnce { given: at_once });
         }
 
-        let views = self.preview_rebalance()?;
+        let views = self.preview_rebalance(deadline).await?;
         let moves = views
             .iter()
             .map(|view| ReplicaMove { shard: view.shard, to: view.to.clone() })

@@ -276,6 +276,8 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
         guarded(&["operate"], v1::ScaleRequest::default()),
         guarded(&["operate"], v1::RebalanceRequest::default()),
         guarded(&["operate"], v1::RebalanceRequest { cancel: true, ..<_>::default() }),
+        guarded(&["operate"], v1::SetLeaderRacksRequest::default()),
+        guarded(&["inspect"], v1::ListLeaderRacksRequest {}),
         guarded(&["operate"], v1::FinalizeLevelRequest::default()),
         guarded(&["operate"], v1::SetLogFilterRequest::default()),
         guarded(

@@ -66,6 +66,9 @@ pub enum ClusterVerb {
          cluster apply -f topology.yaml --prune --yes"
     )]
     Apply(ApplyArgs),
+    /// Shows, sets or removes the racks that are preferred for leaders.
+    #[command(subcommand)]
+    LeaderRacks(LeaderRacksVerb),
     /// Shows, sets or removes the rule for the names of new topics.
     #[command(subcommand)]
     TopicNameRule(NameRuleVerb),
@@ -126,6 +129,24 @@ pub struct ApplyArgs {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
+}
+
+/// `quipu cluster leader-racks …`.
+#[derive(Debug, Subcommand)]
+pub enum LeaderRacksVerb {
+    /// Shows the leader racks.
+    #[command(after_help = "Example:\n  quipu cluster leader-racks show -o json")]
+    Show,
+    /// Sets the racks to which the next rebalance moves the leaders.
+    #[command(after_help = "Example:\n  quipu cluster leader-racks set zone-a,zone-b")]
+    Set {
+        /// Values of node.rack, separated by commas. Their order has no meaning.
+        #[arg(required = true, value_name = "RACK", value_delimiter = ',')]
+        racks: Vec<String>,
+    },
+    /// Removes the preference, so that a rebalance spreads leaders over all nodes.
+    #[command(after_help = "Example:\n  quipu cluster leader-racks remove")]
+    Remove,
 }
 
 /// `quipu cluster topic-name-rule …`.

@@ -143,8 +143,11 @@ fn due_handovers(
             continue;
         }
 
+        let mut replicas = record.replicas.clone();
+        replicas.sort_by_key(|(_, node)| !image.is_in_leader_rack(*node));
+
         let mut successors = Vec::new();
-        for &(replica, node) in record.replicas.iter().chain(&record.leaving) {
+        for &(replica, node) in replicas.iter().chain(&record.leaving) {
             let is_lost = record.lost().any(|lost| lost == (replica, node));
             if may_lead(node) && liveness.is_resolvable(node) && !is_lost {
                 successors.push(replica);
@@ -163,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::image::ShardRecord;
-    use crate::image::tests::node_record;
+    use crate::image::tests::{node_record, set_racks};
 
     fn image(states: [NodeState; 3]) -> Image {
         let mut image = Image::default();
@@ -259,5 +262,14 @@ mod tests {
             [NodeId::new(1)],
             "a restart does not end the drain of node 2"
         );
+    }
+
+    #[test]
+    fn a_drain_tries_the_leader_racks_first() {
+        let mut image = image([DRAINED, NodeState::Active, NodeState::Active]);
+        set_racks(&mut image, &["a", "b", "c"]);
+        image.leader_racks = ["a", "c"].map(str::to_owned).into();
+        let found = due_handovers(&image, &alive(&[1, 2, 3]), |_| Some(NodeId::new(1)), |_| false);
+        assert_eq!(found[0].successors, [ReplicaId::new(13), ReplicaId::new(12)]);
     }
 }

@@ -222,11 +222,12 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
         // A replica on an unreachable node still occupies its rack.
         let sites = live_sites(image, |node| is_alive(node) || nodes.contains(&node));
         let existing: Vec<Placed> = placements.values().cloned().collect();
-        let Some(to) =
+        let Some(mut to) =
             placement::replace(&sites, &existing, replication_factor, &nodes, &leaving_nodes)
         else {
             continue;
         };
+        image.prefer_leader_racks(&mut to);
         placements.insert(shard, Placed { replication_factor, nodes: to.clone() });
         moves.push(ReplicaMove { shard, to });
     }
@@ -325,6 +326,14 @@ mod tests {
         let mut image = image(&[[1, 2, 3]], 5, &[3]);
         set_racks(&mut image, &["a", "b", "c", "b", "c"]);
         assert_eq!(next_moves(&image, |node| node != NodeId::new(2)), [to(1, [1, 2, 5])]);
+    }
+
+    #[test]
+    fn an_evacuation_keeps_the_leader_in_a_leader_rack() {
+        let mut image = image(&[[1, 2, 3]], 4, &[1]);
+        set_racks(&mut image, &["a", "b", "c", "a"]);
+        image.leader_racks.insert("a".to_owned());
+        assert_eq!(next_moves(&image, |_| true), [to(1, [4, 2, 3])]);
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl Rebalance {
         // Restart the timer whatever the result, so that the next attempt does not follow
         // immediately.
         self.stable_since = Some(now);
-        if balance::is_uneven(image, &is_healthy) || balance::is_crowded(image, &is_healthy) {
+        if balance::is_due(image, &is_healthy) {
             balance::plan(image, &is_healthy)
         } else {
             Vec::new()
@@ -192,5 +192,19 @@ mod tests {
         set_racks(&mut image, &["a", "b", "c", "a"]);
         let moves = balance::plan(&image, |node| node != NodeId::new(1));
         assert!(moves.iter().all(|one| !one.to.contains(&NodeId::new(4))), "{moves:?}");
+    }
+
+    #[test]
+    fn leaders_move_to_the_leader_racks_although_the_load_is_even() {
+        let mut image = image();
+        image.nodes.remove(&NodeId::new(4));
+        set_racks(&mut image, &["a", "b", "c"]);
+        image.leader_racks.insert("b".to_owned());
+
+        let mut rebalance = Rebalance::default();
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(0), AFTER), []);
+        let moves = rebalance.poll_moves(&image, |_| true, at(60), AFTER);
+        let leaders: Vec<u64> = moves.iter().map(|one| one.to[0].get()).collect();
+        assert_eq!(leaders, [2; 4]);
     }
 }

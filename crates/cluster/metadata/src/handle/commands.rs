@@ -1,5 +1,7 @@
 //! Changes that need no special handling of a retry: each proposes or previews one command.
 
+use std::collections::BTreeSet;
+
 use quipu_access::Change;
 use quipu_audit::Head;
 use quipu_runtime::Deadline;
@@ -42,6 +44,21 @@ impl Metadata {
     /// A refusal if the other nodes cannot hold its replicas.
     pub async fn expel_node(&self, node: NodeId, deadline: Deadline) -> Result<(), MetadataError> {
         self.propose(Command::ExpelNode { node }, deadline).await.map(drop)
+    }
+
+    /// Replaces the leader racks. Dropping the future does not cancel it.
+    ///
+    /// # Errors
+    /// A refusal if a rack has no node. The call is always safe to retry.
+    pub async fn set_leader_racks(
+        &self,
+        racks: BTreeSet<String>,
+        deadline: Deadline,
+    ) -> Result<(), MetadataError> {
+        let command = Command::SetLeaderRacks(racks);
+        // The dry run keeps names of arbitrary size out of the log.
+        self.dry_run(command.clone())?;
+        self.propose(command, deadline).await.map(drop)
     }
 
     /// Adds a version to a subject. Dropping the future does not cancel it.

@@ -22,14 +22,24 @@ pub struct WeightedShard {
 ///
 /// Replicas on nodes that are not in `sites` stay in place. The controller moves replicas off
 /// decommissioning nodes separately.
+///
+/// `leader_nodes` are the nodes of the leader racks. A shard that has a replica on one of them keeps
+/// such a replica, and is led by it.
 #[must_use]
-pub fn rebalance(sites: &[Site], shards: &[WeightedShard]) -> Vec<ReplicaMove> {
-    let mut balance = Balance { racks: Racks::of(sites), shards: shards.to_vec() };
+pub fn rebalance(
+    sites: &[Site],
+    shards: &[WeightedShard],
+    leader_nodes: &[NodeId],
+) -> Vec<ReplicaMove> {
+    let mut balance = Balance { racks: Racks::of(sites), leader_nodes, shards: shards.to_vec() };
 
     while let Some(change) = balance.next_rack_move() {
         balance.apply(change);
     }
     while let Some(change) = balance.next_replica_move() {
+        balance.apply(change);
+    }
+    while let Some(change) = balance.next_leader_rack_move() {
         balance.apply(change);
     }
     while let Some(change) = balance.next_leader_move() {
@@ -47,6 +57,7 @@ pub fn rebalance(sites: &[Site], shards: &[WeightedShard]) -> Vec<ReplicaMove> {
 
 struct Balance<'a> {
     racks: Racks<'a>,
+    leader_nodes: &'a [NodeId],
     shards: Vec<WeightedShard>,
 }
 
@@ -85,7 +96,29 @@ impl Balance<'_> {
             if self.racks.crowding(&nodes) > self.racks.crowding(&shard.nodes) {
                 return None;
             }
+            if self.leaves_leader_racks(&shard.nodes, &nodes) {
+                return None;
+            }
             Some(nodes)
+        })
+    }
+
+    /// Finds a leadership to move into the leader racks, to the replica whose node leads least.
+    fn next_leader_rack_move(&self) -> Option<Change> {
+        let mut targets = self.loads(|shard| &shard.nodes[..shard.nodes.len().min(1)]);
+        targets.retain(|(_, node)| self.leader_nodes.contains(node));
+
+        self.shards.iter().enumerate().find_map(|(shard_index, shard)| {
+            if self.leader_nodes.contains(shard.nodes.first()?) {
+                return None;
+            }
+            let position = targets
+                .iter()
+                .find_map(|(_, target)| shard.nodes.iter().position(|node| node == target))?;
+
+            let mut nodes = shard.nodes.clone();
+            nodes.swap(0, position);
+            Some(Change { shard_index, nodes })
         })
     }
 
@@ -94,7 +127,7 @@ impl Balance<'_> {
         let loads = self.loads(|shard| &shard.nodes[..shard.nodes.len().min(1)]);
         self.best_change(&loads, |shard, source, target| {
             let position = shard.nodes.iter().position(|node| *node == target)?;
-            if shard.nodes[0] != source {
+            if shard.nodes[0] != source || self.leaves_leader_racks(&[source], &[target]) {
                 return None;
             }
 
@@ -102,6 +135,12 @@ impl Balance<'_> {
             nodes.swap(0, position);
             Some(nodes)
         })
+    }
+
+    /// Whether `before` has a node of the leader racks, and `after` has none.
+    fn leaves_leader_racks(&self, before: &[NodeId], after: &[NodeId]) -> bool {
+        let is_leader_node = |node: &NodeId| self.leader_nodes.contains(node);
+        before.iter().any(is_leader_node) && !after.iter().any(is_leader_node)
     }
 
     fn apply(&mut self, change: Change) {
@@ -201,19 +240,19 @@ mod tests {
         let sets = [[1, 2, 3], [2, 3, 1], [3, 1, 2], [1, 3, 2], [2, 1, 3]];
         let before: Vec<WeightedShard> =
             (1..).zip(&sets).map(|(id, set)| shard(id, set, 10)).collect();
-        let moves = rebalance(&sites(5, 1), &before);
+        let moves = rebalance(&sites(5, 1), &before, &[]);
         let balanced = after(&before, &moves);
         assert_eq!(loads(&balanced, 5), [30; 5]);
         let leads: BTreeSet<NodeId> = balanced.iter().map(|one| one.nodes[0]).collect();
         assert_eq!(leads.len(), 5, "each node leads one shard");
-        assert_eq!(rebalance(&sites(5, 1), &balanced), []);
+        assert_eq!(rebalance(&sites(5, 1), &balanced, &[]), []);
     }
 
     #[test]
     fn nothing_moves_if_the_load_is_even_or_no_node_is_free() {
         let even = [shard(1, &[1, 2, 3], 5), shard(2, &[2, 3, 1], 5), shard(3, &[3, 1, 2], 5)];
-        assert_eq!(rebalance(&sites(3, 1), &even), []);
-        assert_eq!(rebalance(&[], &even), []);
+        assert_eq!(rebalance(&sites(3, 1), &even, &[]), []);
+        assert_eq!(rebalance(&[], &even, &[]), []);
     }
 
     #[test]
@@ -223,7 +262,7 @@ mod tests {
             .map(|(node, rack)| Site { node: NodeId::new(node), rack: rack.to_owned() })
             .to_vec();
         let before: Vec<WeightedShard> = (1..=4).map(|id| shard(id, &[1, 2, 3], 10)).collect();
-        let balanced = after(&before, &rebalance(&sites, &before));
+        let balanced = after(&before, &rebalance(&sites, &before, &[]));
         assert_eq!(loads(&balanced, 4), [20, 40, 40, 20]);
     }
 
@@ -237,13 +276,33 @@ mod tests {
         let sets = [[1, 2, 3], [2, 3, 4], [3, 4, 5], [4, 5, 1], [5, 1, 2]];
         let before: Vec<WeightedShard> =
             (1..).zip(&sets).map(|(id, set)| shard(id, set, 10)).collect();
-        assert_eq!(rebalance(&sites(["a", "a", "b", "b", ""]), &before), []);
+        assert_eq!(rebalance(&sites(["a", "a", "b", "b", ""]), &before, &[]), []);
         let sites = sites(["a", "a", "b", "b", "c"]);
-        let spread = after(&before, &rebalance(&sites, &before));
+        let spread = after(&before, &rebalance(&sites, &before, &[]));
         for shard in &spread {
             assert_eq!(Racks::of(&sites).crowding(&shard.nodes), 0, "{shard:?}");
         }
-        assert_eq!(rebalance(&sites, &spread), []);
+        assert_eq!(rebalance(&sites, &spread, &[]), []);
+    }
+
+    #[test]
+    fn leaderships_are_balanced_within_the_leader_racks_and_stay_there() {
+        let sites = sites(3, 3);
+        let leader_nodes = [2, 3].map(NodeId::new);
+        let before: Vec<WeightedShard> = (1..=4).map(|id| shard(id, &[1, 2, 3], 10)).collect();
+
+        let balanced = after(&before, &rebalance(&sites, &before, &leader_nodes));
+        let leaders: Vec<u64> = balanced.iter().map(|one| one.nodes[0].get()).collect();
+        assert_eq!(leaders, [2, 3, 2, 3]);
+        assert_eq!(rebalance(&sites, &balanced, &leader_nodes), []);
+    }
+
+    #[test]
+    fn a_shard_keeps_its_last_replica_in_the_leader_racks() {
+        let leader = NodeId::new(3);
+        let before: Vec<WeightedShard> = (1..=4).map(|id| shard(id, &[1, 2, 3], 10)).collect();
+        let balanced = after(&before, &rebalance(&sites(4, 4), &before, &[leader]));
+        assert!(balanced.iter().all(|one| one.nodes[0] == leader), "{balanced:?}");
     }
 
     proptest! {
@@ -261,7 +320,7 @@ mod tests {
                 })
                 .collect();
             let sites = sites(nodes, racks);
-            let moves = rebalance(&sites, &before);
+            let moves = rebalance(&sites, &before, &[]);
             let racks = Racks::of(&sites);
             let balanced = after(&before, &moves);
             for (old, new) in before.iter().zip(&balanced) {

@@ -52,6 +52,8 @@ struct Core {
     coordinator_shards: Vec<ShardId>,
     removed: BTreeMap<NodeId, DirectoryId>,
     planned: PlannedMoves,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    leader_racks: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Policies::is_empty")]
     policies: Policies,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -93,6 +95,7 @@ impl Core {
             coordinator_shards: image.coordinator_shards.clone(),
             removed: image.removed.clone(),
             planned: image.planned.clone(),
+            leader_racks: image.leader_racks.clone(),
             policies: Policies::clone(&image.policies),
             expelled: image.expelled.clone(),
             access: Arc::clone(&image.access),
@@ -138,6 +141,7 @@ impl Core {
             erasures: self.erasures,
             last_backup_ms: self.last_backup_ms,
             planned: self.planned,
+            leader_racks: self.leader_racks,
             coordinator_shards: self.coordinator_shards,
             policies: Arc::new(self.policies),
             names: self.names,

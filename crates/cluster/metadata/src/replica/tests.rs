@@ -139,6 +139,20 @@ fn aliases_and_the_naming_rule_are_stored_only_if_there_are_any() {
 }
 
 #[test]
+fn leader_racks_are_in_checkpoints_and_snapshots() {
+    let mut bench = Bench::new();
+    crate::image::tests::set_racks(&mut bench.machine.state.image, &["a"]);
+    bench.run(Command::SetLeaderRacks(["a".to_owned()].into())).result.unwrap();
+    bench.machine.checkpoint(bench.applied()).unwrap();
+
+    bench.restart();
+    assert!(bench.images.image().leader_racks.contains("a"));
+
+    let snapshot = encode_state(&bench.machine.state);
+    assert_eq!(stored::decode_state(&snapshot).unwrap(), bench.machine.state);
+}
+
+#[test]
 fn schemas_and_subjects_are_in_checkpoints_and_snapshots() {
     use crate::schemas::SchemaChange;
     use crate::schemas::tests::{checked, subject};

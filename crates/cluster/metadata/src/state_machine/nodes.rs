@@ -156,6 +156,22 @@ pub(super) fn advertise_kafka(
     Ok(Outcome::Registered)
 }
 
+/// Replaces the leader racks. Each must have a node, so that a misspelled name is noticed.
+pub(super) fn set_leader_racks(
+    image: &mut Image,
+    racks: BTreeSet<String>,
+) -> Result<Outcome, Refusal> {
+    for rack in &racks {
+        let has_node = image.hosts().any(|(_, record)| record.rack == *rack);
+        if rack.is_empty() || !has_node {
+            return Err(Refusal::UnknownRack { rack: format!("{rack:.100}") });
+        }
+    }
+
+    image.leader_racks = racks;
+    Ok(Outcome::LeaderRacksSet)
+}
+
 impl Image {
     /// The record of a node.
     ///
@@ -234,6 +250,7 @@ fn fit_shards(state: &mut State, remaining: &[NodeId]) {
         let added: Vec<NodeId> =
             remaining.iter().copied().filter(|node| !to.contains(node)).collect();
         to.extend(added);
+        state.image.prefer_leader_racks(&mut to);
         moves::begin_unchecked(state, &ReplicaMove { shard, to });
     }
 }

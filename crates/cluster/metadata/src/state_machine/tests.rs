@@ -16,6 +16,7 @@ mod elastic;
 mod erasures;
 mod joining;
 mod kafka_texts;
+mod leader_racks;
 mod levels;
 mod moving;
 mod names;

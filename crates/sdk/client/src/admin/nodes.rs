@@ -160,6 +160,25 @@ impl Admin {
         self.send_rebalance("cancel planned moves", request).await
     }
 
+    /// The racks whose nodes are preferred as leaders, sorted. Empty if there is no preference.
+    ///
+    /// # Errors
+    /// If the request does not reach the metadata group.
+    pub async fn leader_racks(&self) -> Result<Vec<String>> {
+        Ok(self.shared.call("list the leader racks", v1::ListLeaderRacksRequest {}).await?.racks)
+    }
+
+    /// Replaces the racks whose nodes are preferred as leaders. An empty list removes the
+    /// preference. The next rebalance moves the leaders.
+    ///
+    /// # Errors
+    /// `INVALID_PLACEMENT` if a rack has no node.
+    pub async fn set_leader_racks(&self, racks: Vec<String>) -> Result<()> {
+        let request = v1::SetLeaderRacksRequest { racks, timeout_ms: 0 };
+        self.shared.call("set the leader racks", request).await?;
+        Ok(())
+    }
+
     /// Starts to decommission the nodes that have none of the listed peer addresses. Repeat the
     /// request with `validate_only` to follow the progress.
     ///

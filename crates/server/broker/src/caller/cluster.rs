@@ -1,6 +1,7 @@
 //! The permissions for nodes and shards: `inspect` to read, `operate` to change. An operation
 //! that names a topic also needs `describe` on it. Dropping a future does not cancel a change.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_access::AccessError;
@@ -227,11 +228,34 @@ impl Caller {
         self.audited(call, async {
             self.require(Operate, CLUSTER).await?;
             if is_validate_only {
-                return self.broker().preview_rebalance().map_err(Guarded::Failed);
+                return self.broker().preview_rebalance(deadline).await.map_err(Guarded::Failed);
             }
             self.broker().rebalance(at_once, deadline).await.map_err(Guarded::Failed)
         })
         .await
+    }
+
+    /// The racks whose nodes are preferred as leaders.
+    ///
+    /// # Errors
+    /// If the metadata group does not respond.
+    pub async fn leader_racks(&self, deadline: Deadline) -> ChangeResult<BTreeSet<String>> {
+        self.require(Inspect, CLUSTER).await?;
+        self.broker().leader_racks(deadline).await.map_err(Guarded::Failed)
+    }
+
+    /// Replaces the racks whose nodes are preferred as leaders.
+    ///
+    /// # Errors
+    /// [`ClusterChangeError`]. A rejected request changes nothing.
+    pub async fn set_leader_racks(
+        &self,
+        racks: BTreeSet<String>,
+        deadline: Deadline,
+    ) -> ChangeResult<()> {
+        let call = AdminCall::new("SetLeaderRacks", Operate, CLUSTER)
+            .detail(format!("racks={}", serde_json::json!(racks)));
+        self.guard_audited(call, self.broker().set_leader_racks(racks, deadline)).await
     }
 
     /// Cancels the planned moves that have not started, and returns them.

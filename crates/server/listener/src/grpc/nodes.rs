@@ -19,6 +19,7 @@ const HOST_BYTES_MAX: usize = 255;
 /// Adds the handlers of this file.
 pub(super) fn register(methods: &mut Methods) {
     methods.unary(change).unary(move_replicas).unary(rebalance).unary(scale);
+    methods.unary(set_leader_racks).unary(list_leader_racks);
 }
 
 /// Handles a request to change a node.
@@ -66,6 +67,25 @@ async fn rebalance(call: Call, request: v1::RebalanceRequest) -> Handled<v1::Reb
         call.caller.rebalance(request.at_once, request.validate_only, call.deadline).await?
     };
     Ok(v1::RebalanceResponse { moves: moves.into_iter().map(encode_move).collect(), error: None })
+}
+
+/// Handles a request to set the leader racks.
+async fn set_leader_racks(
+    call: Call,
+    request: v1::SetLeaderRacksRequest,
+) -> Handled<v1::SetLeaderRacksResponse> {
+    validate::count(request.racks.len(), "racks")?;
+    call.caller.set_leader_racks(request.racks.into_iter().collect(), call.deadline).await?;
+    Ok(v1::SetLeaderRacksResponse::default())
+}
+
+/// Handles a request for the leader racks.
+async fn list_leader_racks(
+    call: Call,
+    _: v1::ListLeaderRacksRequest,
+) -> Handled<v1::ListLeaderRacksResponse> {
+    let racks = call.caller.leader_racks(call.deadline).await?;
+    Ok(v1::ListLeaderRacksResponse { racks: racks.into_iter().collect(), error: None })
 }
 
 /// Handles a request to scale.

@@ -156,7 +156,8 @@ const SETTINGS: &[Setting] = &[
         default: Some("5m"),
         doc: "Replicas are rebalanced automatically once all nodes have been reachable and no \
              replica has moved for this long, if a node's load differs from the average by more \
-             than a quarter. With 0s, only `quipu cluster rebalance` moves them.",
+             than a quarter, or replicas or leaders belong in other racks. With 0s, \
+             only `quipu cluster rebalance` moves them.",
     },
     Setting {
         key: "cluster.form-after",

@@ -180,6 +180,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::MoveReplicas(_)
         | Command::SettleShard { .. }
         | Command::PlanMoves(_)
+        | Command::SetLeaderRacks(_)
         | Command::MovePartitions { .. }
         | Command::FinishPartitionMove { .. }
         | Command::SetReplication { .. }
