@@ -36,6 +36,69 @@ async fn check_leaders_move_to_rack_b(operator: &Operator, admin: &Admin) -> Res
     .await
 }
 
+/// No command changes anything: each is a dry run, or lacks its confirmation.
+async fn check_warnings(operator: &Operator, cluster: &Cluster) -> Result<()> {
+    let peers = Vec::from_iter(cluster.nodes().iter().map(|it| it.peer_address().to_string()));
+    let without_rack_c = format!("cluster scale {}", peers[..3].join(","));
+    let without_node_1 = format!("cluster scale {}", peers[1..].join(","));
+    for topic in ["fees", "fines"] {
+        let file = format!("apiVersion: quipu/v1\ntopics:\n- name: {topic}\n  replication: 4\n");
+        std::fs::write(operator.home().join(format!("{topic}.yaml")), file)?;
+    }
+
+    for (line, warns) in [
+        ("shard move 1 --to 1,2,3", true),
+        ("node decommission 4", true),
+        ("node decommission 4 --lower-replication", true),
+        ("node replace 4", true),
+        ("node replace 4 --force", true),
+        (without_rack_c.as_str(), true),
+        ("topic create fines --replication 4 --dry-run", true),
+        ("topic set-replication fees 4 --dry-run", true),
+        ("cluster apply -f fees.yaml", true),
+        ("cluster apply -f fines.yaml", true),
+        ("node decommission 1", false),
+        (without_node_1.as_str(), false),
+        ("topic create fines --dry-run", false),
+        ("topic add-partitions fees --to 64 --dry-run", false),
+    ] {
+        check_warning(operator, line, warns).await?;
+    }
+    Ok(())
+}
+
+async fn check_warnings_about_an_exposed_shard(operator: &Operator, admin: &Admin) -> Result<()> {
+    until("shard 1 to move", WAIT, async || {
+        run(operator, "shard move 1 --to 3,1,2 --yes --no-wait").await?.good()?;
+        for node in (1..=4).map(NodeId::new) {
+            let shards = admin.describe_cluster_at(node).await?.shards;
+            let has_moved = shards.iter().any(|it| it.shard == 1 && it.replicas == [3, 1, 2]);
+            ensure!(has_moved, "{shards:?}");
+        }
+        Ok(())
+    })
+    .await?;
+
+    for line in [
+        "partition move fees 0 1 2 3 --to 1",
+        "topic add-partitions fees --to 64 --dry-run",
+        "topic create fines --partitions 64 --dry-run",
+    ] {
+        check_warning(operator, line, true).await?;
+    }
+    Ok(())
+}
+
+async fn check_warning(operator: &Operator, line: &str, warns: bool) -> Result<()> {
+    let ended = run(operator, line).await?;
+    let has_warned = ended.stderr.contains("the loss of one rack");
+    ensure!(has_warned == warns, "{line}: {ended:?}");
+
+    let has_stopped = line.ends_with("--dry-run") || ended.stderr.contains("pass --yes");
+    ensure!(has_stopped, "{line}: {ended:?}");
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_an_operator_respect_racks() -> Result<()> {
     let mut options = ClusterOptions { nodes: 4, ..ClusterOptions::default() };
@@ -51,5 +114,7 @@ async fn the_commands_of_an_operator_respect_racks() -> Result<()> {
     let admin = cluster.client().await?.admin();
     admin.create_topic(NewTopic::new("fees").partitions(4)).await?;
 
-    check_leaders_move_to_rack_b(&operator, &admin).await
+    check_leaders_move_to_rack_b(&operator, &admin).await?;
+    check_warnings(&operator, &cluster).await?;
+    check_warnings_about_an_exposed_shard(&operator, &admin).await
 }

@@ -37,6 +37,7 @@ pub mod policy;
 pub mod publish;
 pub mod queue;
 pub mod quota;
+mod racks;
 mod recorder;
 pub mod replay;
 pub mod rules;

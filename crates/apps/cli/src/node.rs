@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::args::{DecommissionArgs, Format, Global, NodeLeave, NodeVerb};
 use crate::confirm::confirm;
 use crate::connect::FindOwnNode;
-use crate::{connect, output, waiting};
+use crate::{connect, output, racks, waiting};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: NodeVerb, find_own_node: FindOwnNode) -> anyhow::Result<()> {
@@ -67,6 +67,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
         ),
         _ => {}
     }
+    racks::warn_of_removal(admin, &[node], &[]).await;
 
     confirm(&node.to_string(), yes, "removes the node from the cluster permanently")?;
     if let Err(error) = admin.change_node(NodeId::new(node), change).await {

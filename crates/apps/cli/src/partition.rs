@@ -11,9 +11,10 @@ use quipu_client::{
 use serde::Serialize;
 
 use crate::args::{Format, Global, PartitionVerb};
+use crate::confirm::confirm;
 use crate::exit::{Failure, NOT_FOUND};
 use crate::output::optional;
-use crate::{connect, output, waiting};
+use crate::{connect, output, racks, waiting};
 
 /// How long a node may take to describe its replica.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
@@ -23,7 +24,11 @@ pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let admin = connect::client(global).await?.admin();
         match verb {
-            PartitionVerb::Move { topic, partitions, to, no_wait } => {
+            PartitionVerb::Move { topic, partitions, to, no_wait, yes } => {
+                if racks::warn_of_partition_move(&admin, &topic, &partitions, to).await {
+                    confirm(&topic, yes, "makes partitions depend on one rack")?;
+                }
+
                 let shard = ShardId::new(to);
                 let targets: BTreeMap<u32, ShardId> =
                     partitions.into_iter().map(|index| (index, shard)).collect();

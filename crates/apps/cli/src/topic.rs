@@ -17,7 +17,8 @@ use crate::cluster::join;
 use crate::confirm::{confirm, confirm_or_warn, warn_of};
 use crate::exit::Failure;
 use crate::output::optional;
-use crate::{connect, output, queue, waiting};
+use crate::racks::Placement;
+use crate::{connect, output, queue, racks, waiting};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
@@ -65,6 +66,9 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 describe(global, &admin, admin.approve_topic(&name, &ticket).await?).await
             }
             TopicVerb::AddPartitions { name, to, dry_run } => {
+                let placement = Placement::AddPartitions { topic: &name, total: to };
+                racks::warn_of_placements(&admin, &[placement]).await;
+
                 let grown = if dry_run {
                     admin.preview_add_partitions(&name, to).await?
                 } else {
@@ -72,13 +76,17 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 };
                 show_growth(global, &Growth::new(&grown, dry_run))
             }
-            TopicVerb::SetReplication { name, replicas, dry_run: true, .. } => {
-                let topic = admin.preview_set_replication(&name, replicas).await?;
-                describe(global, &admin, topic).await?;
-                output::note("nothing was changed (--dry-run)");
-                Ok(())
-            }
-            TopicVerb::SetReplication { name, replicas, no_wait, .. } => {
+            TopicVerb::SetReplication { name, replicas, dry_run, no_wait } => {
+                let placement = Placement::SetReplication { topic: &name, replicas };
+                racks::warn_of_placements(&admin, &[placement]).await;
+
+                if dry_run {
+                    let topic = admin.preview_set_replication(&name, replicas).await?;
+                    describe(global, &admin, topic).await?;
+                    output::note("nothing was changed (--dry-run)");
+                    return Ok(());
+                }
+
                 let topic = admin.set_replication(&name, replicas).await?;
                 if no_wait {
                     return describe(global, &admin, topic).await;
@@ -151,6 +159,7 @@ async fn create(
     let is_dry_run = topic.validate_only;
     let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
     warn_of_codec(topic.config.get("compression"));
+    racks::warn_of_placements(admin, &[Placement::Create(&topic)]).await;
 
     match admin.create_topic(topic).await {
         Ok(description) => {

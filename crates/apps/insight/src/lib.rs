@@ -12,6 +12,7 @@ pub mod flows;
 pub mod groups;
 pub mod json;
 pub mod queues;
+pub mod racks;
 pub mod replay;
 pub mod scan;
 pub mod summary;

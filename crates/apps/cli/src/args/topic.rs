@@ -230,6 +230,9 @@ pub enum PartitionVerb {
         /// Return once the change is accepted, without waiting for it to complete.
         #[arg(long)]
         no_wait: bool,
+        /// Do not ask for confirmation if the partitions would depend on one rack.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Shows the role and progress of each replica, and any snapshot transfer.
     #[command(after_help = "Examples:\n  quipu partition describe fees 0\n  \
@@ -257,6 +260,9 @@ pub enum ShardVerb {
         /// Return once the change is accepted, without waiting for it to complete.
         #[arg(long)]
         no_wait: bool,
+        /// Do not ask for confirmation if the shard would depend on one rack.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Makes a node the leader of a shard.
     ///

@@ -14,7 +14,8 @@ use super::topology::Topology;
 use crate::args::{ApplyArgs, ExportArgs, Format, Global};
 use crate::confirm::confirm;
 use crate::exit::{FAILED, Failure};
-use crate::output;
+use crate::racks::Placement;
+use crate::{output, racks};
 
 /// How many of the undeclared items a note names.
 const UNDECLARED_SHOWN_MAX: usize = 8;
@@ -105,6 +106,7 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
     if global.output != Format::Json {
         print_plan(&plan)?;
     }
+    racks::warn_of_placements(admin, &placements(&plan)).await;
 
     let is_refused = !plan.refused.is_empty();
     if is_refused || args.dry_run || plan.changes.is_empty() {
@@ -165,6 +167,20 @@ fn print_plan(plan: &Plan) -> anyhow::Result<()> {
         output::note(&format!("keeping {count} that --prune would remove, including {first}"));
     }
     Ok(())
+}
+
+fn placements(plan: &Plan) -> Vec<Placement<'_>> {
+    let mut placements = Vec::new();
+    for Planned { step, .. } in &plan.changes {
+        if let Step::CreateTopic(topic) = step {
+            placements.push(Placement::Create(topic));
+        } else if let Step::ChangeTopic { name, replication: Some(replicas), .. } = step {
+            placements.push(Placement::SetReplication { topic: name, replicas: *replicas });
+        } else if let Step::ChangeTopic { name, partitions: Some(total), .. } = step {
+            placements.push(Placement::AddPartitions { topic: name, total: *total });
+        }
+    }
+    placements
 }
 
 fn consequence(plan: &Plan) -> String {

@@ -10,7 +10,7 @@ use crate::args::{Format, Global, ScaleArgs};
 use crate::confirm::confirm;
 use crate::exit::{self, Failure, UNAVAILABLE};
 use crate::waiting::Remaining;
-use crate::{connect, output, start_point, waiting};
+use crate::{connect, output, racks, start_point, waiting};
 
 /// How long a rejected request is retried once the cluster is available. The cause may be a node
 /// that is still starting.
@@ -57,6 +57,7 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
     } else {
         steps.iter().try_for_each(|step| output::line(step))?;
     }
+    warn_of_racks(&admin, &plan).await;
 
     let mut warnings = plan.warnings.clone();
     if steps.is_empty() {
@@ -67,9 +68,10 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         confirm("scale", args.yes, effect)?;
         let timeout_message =
             "scaling is not complete: keep all nodes running, and repeat this command";
-        warnings = with_timeout(time_left, timeout_message, apply(&admin, &preview, &plan))
-            .await?
-            .warnings;
+        warnings =
+            with_timeout(time_left, timeout_message, apply(&admin, &preview, &plan, args.yes))
+                .await?
+                .warnings;
         output::note("scaling is complete: nodes that are not listed can be stopped");
     }
 
@@ -77,6 +79,14 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         output::note(&format!("warning: {warning}"));
     }
     Ok(())
+}
+
+/// Returns whether it has warned. Does nothing until all nodes have joined, because their racks are
+/// unknown before that.
+async fn warn_of_racks(admin: &Admin, plan: &ScalePlan) -> bool {
+    let remove = Vec::from_iter(plan.remove.keys().copied());
+    let keep = Vec::from_iter(plan.keep.keys().copied());
+    plan.missing.is_empty() && racks::warn_of_removal(admin, &remove, &keep).await
 }
 
 async fn fetch_plan(global: &Global, preview: &ScaleRequest) -> anyhow::Result<(ScalePlan, Admin)> {
@@ -142,11 +152,20 @@ async fn apply(
     admin: &Admin,
     preview: &ScaleRequest,
     plan: &ScalePlan,
+    yes: bool,
 ) -> anyhow::Result<ScalePlan> {
+    let mut are_racks_confirmed = plan.missing.is_empty();
     loop {
         let current = admin.scale(preview.clone()).await?;
         let is_confirmed = current.remove.keys().all(|node| plan.remove.contains_key(node));
         ensure!(is_confirmed, MEMBERS_CHANGED);
+
+        if !are_racks_confirmed && warn_of_racks(admin, &current).await {
+            confirm("scale", yes, "makes shards depend on one rack")?;
+            are_racks_confirmed = true;
+            // The members may have changed during the prompt.
+            continue;
+        }
 
         let applied = admin.scale(ScaleRequest { validate_only: false, ..preview.clone() }).await?;
         if applied.missing.is_empty() {

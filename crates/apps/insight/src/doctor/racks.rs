@@ -6,6 +6,7 @@ use quipu_client::NodeState;
 
 use super::finding::{Finding, Place, Severity};
 use super::views::Views;
+use crate::racks::tolerated_losses;
 
 /// Findings about racks. There are none if all nodes are in one rack, or if none has a rack.
 pub(super) fn findings(views: &Views) -> Vec<Finding> {
@@ -32,9 +33,8 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
 
     // The shards at risk, by the rack and by whether another placement would avoid the risk.
     let mut exposed: BTreeMap<(&str, bool), Vec<u32>> = BTreeMap::new();
-    // A shard with fewer than three replicas does not survive the loss of any node.
-    for shard in cluster.shards.iter().filter(|it| it.voters.len() >= 3 && it.leaving.is_empty()) {
-        let tolerated_losses = (shard.voters.len() - 1) / 2;
+    for shard in cluster.shards.iter().filter(|it| it.leaving.is_empty()) {
+        let Some(tolerated_losses) = tolerated_losses(shard.voters.len()) else { continue };
         // The number of replicas that the racks can hold if none has more than may be lost.
         let safe_capacity: usize =
             racks.values().map(|nodes| nodes.len().min(tolerated_losses)).sum();

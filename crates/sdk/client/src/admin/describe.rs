@@ -267,7 +267,7 @@ impl ClusterDescription {
     }
 }
 
-fn node_from_proto(node: v1::Node) -> NodeDescription {
+pub(super) fn node_from_proto(node: v1::Node) -> NodeDescription {
     NodeDescription {
         state: node.state(),
         drained_until_ms: (node.drained_until_ms > 0).then_some(node.drained_until_ms),

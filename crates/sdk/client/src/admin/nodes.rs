@@ -9,6 +9,7 @@ use quipu_types::{NodeId, ShardId};
 use serde::Serialize;
 
 use super::Admin;
+use super::describe::{NodeDescription, node_from_proto};
 use crate::Result;
 
 /// A requested change to a node's state.
@@ -66,6 +67,15 @@ impl ReplicaMove {
 }
 
 impl Admin {
+    /// The nodes of the cluster. Unlike [`Self::describe_cluster`], this needs only a login.
+    ///
+    /// # Errors
+    /// If no server responds.
+    pub async fn list_nodes(&self) -> Result<Vec<NodeDescription>> {
+        let response = self.shared.call("list the nodes", v1::MetadataRequest::default()).await?;
+        Ok(response.nodes.into_iter().map(node_from_proto).collect())
+    }
+
     /// Changes a node's state, and returns once the change is committed. Leaderships and replicas
     /// move afterwards; [`Self::describe_cluster`] shows their progress. A drain and its check
     /// return warnings about the writes that fail while the node is stopped.
