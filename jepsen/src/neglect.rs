@@ -75,6 +75,7 @@ async fn ask(channel: Channel, position: v1::FetchPosition) {
         min_bytes: 1,
         max_bytes: position.max_bytes,
         positions: vec![position.clone()],
+        rack: String::new(),
     };
     let fetches: Vec<v1::FetchRequest> = (1..=FETCHES).map(fetch).collect();
     let fetches = futures::stream::iter(fetches).chain(futures::stream::pending());

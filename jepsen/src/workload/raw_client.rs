@@ -126,6 +126,7 @@ impl RawClient {
             min_bytes: 1,
             max_bytes: FETCH_BYTES,
             positions: vec![position],
+            rack: String::new(),
         };
         // Keep the stream open only until the response arrives, because a connection allows only a
         // few hundred streams.

@@ -100,6 +100,15 @@ pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
     to(&context::target(global)?).await
 }
 
+/// Like [`client`], for commands that have the flag `--rack`.
+pub(crate) async fn in_rack(global: &Global, rack: Option<&str>) -> anyhow::Result<Client> {
+    let mut builder = context::target(global)?.builder(SERVICE);
+    if let Some(rack) = rack {
+        builder = builder.rack(rack);
+    }
+    Ok(builder.connect().await?)
+}
+
 /// Like [`client`], for commands that change something by a relative time. If this machine's clock
 /// is wrong, the process then uses the cluster's time.
 pub(crate) async fn on_cluster_time(global: &Global) -> anyhow::Result<Client> {

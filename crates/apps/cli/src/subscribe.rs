@@ -56,7 +56,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
     let end = args.until.as_deref().map_or(Ok(End::Never), start_point::end)?;
 
     connect::block_on(async {
-        let client = connect::client(global).await?;
+        let client = connect::in_rack(global, args.rack.as_deref()).await?;
         if args.from.is_some() {
             warn_about_positions(global, &client, group, &args.topic).await;
         }
@@ -185,7 +185,7 @@ fn print_range(
     let start = args.from.as_deref().map_or(Ok(default_start), start_point::start)?;
     let end = args.until.as_deref().map_or(Ok(default_end), start_point::end)?;
     connect::block_on(async {
-        let client = connect::client(global).await?;
+        let client = connect::in_rack(global, args.rack.as_deref()).await?;
         let mut replay = client.replay(&args.topic).from(start).until(end);
         if !args.partitions.is_empty() {
             replay = replay.partitions(args.partitions.clone());

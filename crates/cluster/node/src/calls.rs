@@ -44,6 +44,9 @@ pub const AUDIT_FLUSH: u32 = 0x0121;
 /// Requests the state of a node's replicas, to decide whether a node may stop. The response is JSON.
 pub const STOP_REPORT: u32 = 0x0130;
 
+/// Requests what a node has applied as a leader, and which shards it offers to readers as a follower.
+pub const SYNC_REPORT: u32 = 0x0138;
+
 /// Requests that a leader pause some shards for a backup point, and take their views.
 pub const BACKUP_HOLD: u32 = 0x0140;
 

@@ -58,6 +58,7 @@ pub struct Client {
 pub struct ClientBuilder {
     servers: String,
     service: String,
+    rack: String,
     settings: Settings,
     /// The TLS files and the token. With `None`, [`Security::from_env`] is used.
     security: Option<Security>,
@@ -77,6 +78,7 @@ impl Client {
         ClientBuilder {
             servers: servers.to_owned(),
             service: "unnamed".to_owned(),
+            rack: std::env::var("QUIPU_RACK").unwrap_or_default(),
             security: None,
             cluster_id: None,
             cluster_wait: Duration::ZERO,
@@ -267,6 +269,13 @@ impl ClientBuilder {
         Self { service: name.into(), ..self }
     }
 
+    /// Sets the rack or zone in which this client runs, as the nodes name it in `node.rack`. Readers
+    /// and consumers then fetch from a replica in that rack while it is in sync, and otherwise from
+    /// the leader. The empty name is no rack. Default: `$QUIPU_RACK`.
+    pub fn rack(self, rack: impl Into<String>) -> Self {
+        Self { rack: rack.into(), ..self }
+    }
+
     /// Timeout of each connection attempt. Default: 5 s.
     pub fn connect_timeout(self, timeout: Duration) -> Self {
         Self { settings: Settings { connect_timeout: timeout, ..self.settings }, ..self }
@@ -321,7 +330,7 @@ impl ClientBuilder {
     pub async fn connect(self) -> Result<Client> {
         let (bootstrap, transport) = self.prepare().await?;
         let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
-        let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
+        let shared = Shared::new(self.service, self.rack, self.settings, channels, &bootstrap);
         shared.view.node_addresses.get_or_init(|| self.node_addresses);
         shared.wait_for_contact(self.cluster_wait).await?;
         Ok(Client::of(shared))
@@ -361,7 +370,7 @@ impl ClientBuilder {
         let transport = self.transport.ok_or_else(|| Error::invalid("no transport is set"))?;
 
         let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
-        let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
+        let shared = Shared::new(self.service, self.rack, self.settings, channels, &bootstrap);
         shared.view.merge(metadata, &self.servers)?;
         shared.keep_fresh();
         Ok(Client::of(shared))

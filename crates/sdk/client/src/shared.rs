@@ -22,6 +22,8 @@ use crate::{Error, Result, backoff, refresh};
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) service: String,
+    /// Empty if the client has no rack.
+    pub(crate) rack: String,
     pub(crate) settings: Settings,
     pub(crate) channels: Channels,
     pub(crate) view: ClusterView,
@@ -54,12 +56,14 @@ pub(crate) struct Settings {
 impl Shared {
     pub(crate) fn new(
         service: String,
+        rack: String,
         settings: Settings,
         channels: Channels,
         bootstrap: &Bootstrap,
     ) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             service,
+            rack,
             settings,
             channels,
             view: ClusterView::new(bootstrap.addresses().to_vec()),

@@ -23,6 +23,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::advertised::Advertised;
 use crate::fetch::FetchMemory;
+use crate::follower_reads::FollowerReads;
 use crate::meters::Meters;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
@@ -53,6 +54,7 @@ pub(crate) struct Inner {
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) log_control: OnceLock<LogControl>,
     pub(crate) fetch_memory: FetchMemory,
+    pub(crate) follower_reads: Arc<FollowerReads>,
     pub(crate) accounts: Accounts,
     pub(crate) stand_ins: StandIns,
     pub(crate) meters: Mutex<Meters>,

@@ -2,6 +2,7 @@
 //! there are none.
 
 mod memory;
+mod rack;
 mod round;
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,9 @@ use bytes::Bytes;
 use quipu_consensus::RaftGroupStatus;
 use quipu_node::{Known, long_poll};
 use quipu_runtime::{Deadline, run_blocking};
-use quipu_types::{Offset, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits};
+use quipu_types::{
+    NodeId, Offset, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits,
+};
 use tokio::sync::watch;
 
 use crate::Broker;
@@ -60,6 +63,8 @@ pub struct FetchCommand {
     /// those batches would repeat its request without a pause.
     pub waits_for_records: bool,
     pub isolation: Isolation,
+    /// The nodes in the reader's rack, which may serve it as followers. Empty if it has no rack.
+    pub rack_nodes: Vec<NodeId>,
 }
 
 /// The position from which to read a partition.
@@ -108,6 +113,8 @@ pub struct FetchedBatches {
     pub batches: Vec<Bytes>,
     /// See [`quipu_partition::PartitionHandle::checksum_before`]. `None` unless it was requested.
     pub previous_checksum: Option<u32>,
+    /// The follower from which to fetch instead. There are no batches then.
+    pub read_replica: Option<NodeId>,
 }
 
 impl Broker {
@@ -115,7 +122,7 @@ impl Broker {
     /// changes, or the deadline passes.
     ///
     /// Errors are reported per partition. Dropping the future stops reading.
-    pub(crate) async fn fetch(&self, command: FetchCommand) -> Fetched {
+    pub(crate) async fn fetch(&self, mut command: FetchCommand) -> Fetched {
         let partitions = command
             .positions
             .iter()
@@ -128,8 +135,14 @@ impl Broker {
         let positions: Vec<_> = command
             .positions
             .iter()
-            .map(|position| self.open_position(&known, position, command.isolation))
+            .map(|position| self.open_position(&known, position, &command))
             .collect();
+        let is_in_rack = command.rack_nodes.contains(&self.node.id);
+        if is_in_rack {
+            self.limit_follower_wait(&mut command, &positions);
+            Box::pin(self.wait_as_follower(&command, &positions)).await;
+        }
+
         let mut fetch = Fetch::new(&command, read_previous_checksums(&command, positions).await);
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
@@ -164,11 +177,18 @@ impl Broker {
                 woken = waiting => if woken == long_poll::Woken::Deadline { break },
                 () = self.next_isolation() => {}
             }
-            self.recheck_leadership(&mut fetch, &mut status_watches);
+            self.recheck_leadership(&mut fetch, &mut status_watches, &command.rack_nodes);
+            if is_in_rack {
+                // A leader that has stepped down continues the fetch as a follower.
+                self.limit_follower_wait(&mut command, &fetch.positions);
+            }
         }
 
         let mut fetched = Fetched { partitions: fetch.finish(), permit };
         self.note_damage(&known, &mut fetched.partitions);
+        if is_in_rack {
+            self.refer_errors_to_leader(&known, &mut fetched.partitions);
+        }
         self.confirm_ends(&mut fetched.partitions).await;
         self.count_fetched(&known, &fetched);
         fetched
@@ -207,9 +227,9 @@ impl Broker {
         &self,
         known: &Known,
         position: &FetchPosition,
-        isolation: Isolation,
+        command: &FetchCommand,
     ) -> Position<Source> {
-        let state = self.open_reader(known, position, isolation).map_err(FetchError::from);
+        let state = self.open_reader(known, position, command).map_err(FetchError::from);
         Position { topic: position.topic, partition: position.partition, state }
     }
 
@@ -217,12 +237,15 @@ impl Broker {
         &self,
         known: &Known,
         position: &FetchPosition,
-        isolation: Isolation,
+        command: &FetchCommand,
     ) -> Result<Reader<Source>, RouteError> {
         let route = known.route(position.topic, position.partition)?;
-        let shard = self.node.led_shard(route.shard)?;
-        let source = Source { handle: route.find(&shard)?, isolation };
-        Ok(Reader::new(route.shard, source, position.offset, position.bytes_max))
+        let shard = self.readable_shard(route.shard, &command.rack_nodes)?;
+        let source = Source { handle: route.find(&shard)?, isolation: command.isolation };
+
+        let mut reader = Reader::new(route.shard, source, position.offset, position.bytes_max);
+        reader.read_replica = self.read_replica(route.shard, &command.rack_nodes);
+        Ok(reader)
     }
 
     /// Returns one watch per affected shard, to detect leadership changes.
@@ -261,6 +284,7 @@ impl Broker {
         &self,
         fetch: &mut Fetch<Source>,
         status_watches: &mut [watch::Receiver<RaftGroupStatus>],
+        rack_nodes: &[NodeId],
     ) {
         for status_watch in status_watches {
             status_watch.borrow_and_update();
@@ -268,8 +292,10 @@ impl Broker {
         for position in &mut fetch.positions {
             let Ok(reader) = &position.state else { continue };
             let id = PartitionId::new(position.topic, position.partition);
-            let error = match self.node.led_shard(reader.shard) {
-                Ok(shard) if shard.partition(id).is_some() => continue,
+            // A snapshot can replace the partition of a follower, which closes its watch.
+            let is_open = reader.watch.has_changed().is_ok();
+            let error = match self.readable_shard(reader.shard, rack_nodes) {
+                Ok(shard) if is_open && shard.partition(id).is_some() => continue,
                 Ok(_) => RouteError::NotReady,
                 Err(error) => error,
             };
@@ -450,6 +476,7 @@ impl<R: Readable> Fetch<R> {
         self.is_cut_short
             || (is_useful && self.bytes() >= self.bytes_min)
             || self.readers().any(Reader::is_full)
+            || self.readers().any(|reader| reader.read_replica.is_some())
             || self.positions.is_empty()
             || self.positions.iter().any(|position| position.state.is_err())
     }

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::advertised::Advertised;
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
+use crate::follower_reads::FollowerReads;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
 use crate::stand_ins::{self, StandIns};
@@ -78,6 +79,7 @@ impl Broker {
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
             fetch_memory: FetchMemory::default(),
+            follower_reads: FollowerReads::start(&node),
             accounts: Accounts::default(),
             stand_ins: StandIns::default(),
             meters: Mutex::default(),

@@ -37,6 +37,7 @@ mod metadata;
 mod placement;
 mod produce;
 mod quotas;
+mod racks;
 mod reference;
 mod sasl;
 mod server;

@@ -122,6 +122,7 @@ pub(crate) async fn fetch_within(
         min_bytes: 1,
         max_bytes: 1 << 20,
         positions: vec![position],
+        rack: String::new(),
     };
     Ok(fetch(channel, request).await?.and_then(|response| only(response.partitions)))
 }

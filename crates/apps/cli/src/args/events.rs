@@ -88,7 +88,7 @@ pub struct SubArgs {
     /// Receive from this queue, which is created at --from if it is missing. Each event is
     /// acknowledged after it is printed, or in a pipe after it is read. With --until end, the command
     /// ends once no event is ready.
-    #[arg(long, conflicts_with_all = ["partitions", "group"])]
+    #[arg(long, conflicts_with_all = ["partitions", "group", "rack"])]
     pub queue: Option<String>,
 }
 
@@ -141,6 +141,9 @@ pub struct RangeArgs {
     /// JSON.
     #[arg(long)]
     pub no_decode: bool,
+    /// Read from a replica in this rack or zone if there is one. Default: $QUIPU_RACK.
+    #[arg(long, value_name = "NAME")]
+    pub rack: Option<String>,
 }
 
 /// `quipu bench`.

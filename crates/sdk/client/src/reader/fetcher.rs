@@ -24,6 +24,7 @@ use crate::{Error, Result};
 
 mod answer;
 mod partition;
+mod rack;
 
 use partition::{Partition, Stall};
 
@@ -61,6 +62,8 @@ pub(crate) struct Fetcher {
     partitions: BTreeMap<PartitionId, Partition>,
     nodes: HashMap<NodeId, Node>,
     next_tick: Duration,
+    /// Until this time, leaders get no rack, and therefore do not redirect to followers.
+    omits_rack_until: Duration,
     stall: StallWarning,
     events: mpsc::Receiver<LinkEvent<v1::FetchResponse>>,
     event_sender: mpsc::Sender<LinkEvent<v1::FetchResponse>>,
@@ -111,6 +114,7 @@ impl Fetcher {
             started_at: Instant::now(),
             nodes: HashMap::new(),
             next_tick: Duration::ZERO,
+            omits_rack_until: Duration::ZERO,
             stall: StallWarning::default(),
             events,
             event_sender,
@@ -274,6 +278,10 @@ impl Fetcher {
             return Ok(Route::RetryAt(partition.not_before));
         };
 
+        if let Some(follower) = partition.read_replica {
+            return Ok(Route::Node(follower));
+        }
+
         let index = id.index.get();
         let leader = self.config.node.or(partition.leader).or_else(|| metadata.leader(index));
         partition.leader = leader;
@@ -297,6 +305,7 @@ impl Fetcher {
         allowance: impl Fn(PartitionId) -> Option<usize>,
         now: Duration,
     ) -> Result<(), Duration> {
+        let rack = self.rack_for(to, now);
         let node = self.nodes.entry(to).or_default();
         node.link.open(&self.client, to, &self.event_sender, now)?;
         if node.in_flight.len() >= REQUESTS_MAX {
@@ -333,6 +342,7 @@ impl Fetcher {
             min_bytes: 1,
             max_bytes: u32::try_from(self.config.fetch_bytes).expect("validated"),
             positions,
+            rack,
         };
         node.in_flight
             .insert(node.last_request_id, InFlightRequest { sent_at: now, partitions: requested });

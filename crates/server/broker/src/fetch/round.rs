@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, HEADER_BYTES};
-use quipu_types::{Offset, Progress, ShardId};
+use quipu_types::{NodeId, Offset, Progress, ShardId};
 use tokio::sync::watch;
 
 use super::{FetchError, FetchedBatches};
@@ -113,6 +113,8 @@ pub(crate) struct Reader<R> {
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
     previous_checksum: Option<u32>,
+    /// The follower to which the client is redirected. Nothing is read then.
+    pub(super) read_replica: Option<NodeId>,
 }
 
 impl Reader<Source> {
@@ -147,6 +149,7 @@ impl<R: Readable> Reader<R> {
             has_new_records: false,
             is_full: false,
             previous_checksum: None,
+            read_replica: None,
         }
     }
 
@@ -182,6 +185,10 @@ impl<R: Readable> Reader<R> {
     }
 
     pub(super) fn has_work(&self) -> bool {
+        if self.read_replica.is_some() {
+            return false;
+        }
+
         let is_readable =
             self.bounds.log_start() <= self.next && self.next < self.end_offsets.readable;
         is_readable && (self.bytes < self.bytes_max || self.is_empty())
@@ -279,10 +286,11 @@ impl<R: Readable> Reader<R> {
     }
 
     /// Whether the response must list this partition: batches were read, there is a previous
-    /// checksum to return, or the partition's bounds changed during the fetch.
+    /// checksum or a redirect to return, or the partition's bounds changed during the fetch.
     pub(super) fn has_something_to_report(&self) -> bool {
         !self.batches.is_empty()
             || self.previous_checksum.is_some()
+            || self.read_replica.is_some()
             || self.bounds != self.first_bounds
     }
 
@@ -293,6 +301,7 @@ impl<R: Readable> Reader<R> {
             last_stable: self.end_offsets.last_stable,
             batches: self.batches,
             previous_checksum: self.previous_checksum,
+            read_replica: self.read_replica,
         }
     }
 }

@@ -81,6 +81,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
         lists_all: false,
         waits_for_records: false,
         isolation: Isolation::Committed,
+        rack_nodes: Vec::new(),
     };
     let positions = (0..).zip(positions).map(|(index, (fake, from))| Position {
         topic: TopicId::from_bytes([1; 16]),
@@ -120,6 +121,18 @@ async fn only_the_first_batch_may_exceed_the_size_limit() {
     fetch.refresh_bounds();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 1)]);
+}
+
+#[tokio::test]
+async fn a_redirected_partition_is_reported_immediately_and_without_batches() {
+    let (fake, _sender) = partition(3, 10);
+    let mut fetch = fetch((1, 1 << 20), 0, vec![(fake, 0)]);
+    fetch.positions[0].state.as_mut().unwrap().read_replica = Some(NodeId::new(2));
+
+    fetch.refresh_bounds();
+    fetch.read();
+    assert!(fetch.is_done());
+    assert_eq!(counts(fetch), [(0, 0)]);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use quipu_broker::metrics::{Phase, PhaseMetric};
 use quipu_connections::EncodedMessage;
 use quipu_proto::v1;
 use quipu_runtime::Deadline;
-use quipu_types::{ErrorCode, Offset, TopicId, limits};
+use quipu_types::{ErrorCode, NodeId, Offset, TopicId, limits};
 
 use super::call::catch_panic;
 use super::context::Context;
@@ -147,6 +147,7 @@ fn parse_command(
         lists_all: false,
         waits_for_records: false,
         isolation: Isolation::Committed,
+        rack_nodes: context.caller.broker().nodes_in_rack(&request.rack),
     })
 }
 
@@ -196,6 +197,7 @@ fn split_partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Byte
             partition.log_start = read.progress.log_start().get();
             partition.high_watermark = read.progress.high_watermark().get();
             partition.previous_checksum = read.previous_checksum;
+            partition.read_replica = read.read_replica.map(NodeId::get);
             (partition, read.batches)
         }
         Err(error) => {

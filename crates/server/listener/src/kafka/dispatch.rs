@@ -24,7 +24,7 @@ use super::produce::{Rejections, Submitted};
 use super::{
     acls, alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
     fetch, groups, init_producer, list_offsets, log_dirs, metadata, placement, produce, quotas,
-    topics, transactions,
+    racks, topics, transactions,
 };
 use crate::spans::CompletedRequest;
 
@@ -43,6 +43,8 @@ pub(super) struct Session<'a> {
     is_librdkafka: bool,
     /// The version of the client's latest ApiVersions request.
     api_versions_version: Option<i16>,
+    /// Whether the rack in the client's fetches is used.
+    may_read_followers: bool,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
     /// Set for a client to which Metadata lists absent nodes at this node's address. The watch
@@ -126,6 +128,7 @@ impl<'a> Session<'a> {
             sends_epochs: false,
             is_librdkafka: false,
             api_versions_version: None,
+            may_read_followers: false,
             closing: None,
             stand_ins_ended: None,
         }
@@ -195,6 +198,7 @@ impl<'a> Session<'a> {
         self.sends_epochs = request.client_software_name == metadata::JAVA;
         self.is_librdkafka = metadata::is_librdkafka(request);
         self.api_versions_version = Some(call.version);
+        self.may_read_followers = racks::returns_to_leader(request);
         self.stand_ins_ended = if metadata::needs_stand_ins(call.client_id, request) {
             Some(call.caller.broker().stand_ins_ended())
         } else {
@@ -224,7 +228,11 @@ impl<'a> Session<'a> {
                 self.closing = closing;
                 response.into()
             }
-            Request::Fetch(request) => {
+            Request::Fetch(mut request) => {
+                if !self.may_read_followers {
+                    request.rack_id.clear();
+                }
+
                 let markers = fetch::marker_handling(self.api_versions_version, call.version);
                 let quota =
                     self.fetch_quota.get_or_insert_with(|| call.caller.fetch_share(call.peer));

@@ -19,8 +19,8 @@ use quipu_types::record::Codec;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 use tokio::sync::Semaphore;
 
-use super::call::{Call, NO_OFFSET, isolation, partition_index, wire_offset};
-use super::epochs;
+use super::call::{Call, NO_NODE, NO_OFFSET, broker_id, isolation, partition_index, wire_offset};
+use super::{epochs, racks};
 
 /// The first version whose clients can decompress Zstandard (KIP-110).
 const ZSTD_VERSION: i16 = 10;
@@ -91,6 +91,7 @@ pub(super) async fn handle(
         lists_all: true,
         waits_for_records: true,
         isolation: isolation(request.isolation_level),
+        rack_nodes: racks::nodes(call, &request.rack_id),
     };
     let offsets = command.positions.iter().map(|position| position.offset).collect();
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
@@ -206,8 +207,9 @@ fn byte_count(count: i32) -> usize {
 
 fn partition_data(partition_index: i32, result: Batches) -> PartitionData {
     match result {
-        Ok(FetchedBatches { progress, last_stable, batches, .. }) => PartitionData {
+        Ok(FetchedBatches { progress, last_stable, batches, read_replica, .. }) => PartitionData {
             partition_index,
+            preferred_read_replica: read_replica.map_or(NO_NODE, broker_id),
             high_watermark: wire_offset(progress.high_watermark()),
             // The list of aborted transactions stays empty, because their records were removed.
             last_stable_offset: wire_offset(last_stable),

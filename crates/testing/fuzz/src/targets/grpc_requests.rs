@@ -93,6 +93,7 @@ fn fetch() -> v1::FetchRequest {
         min_bytes: 1,
         max_bytes: 1 << 20,
         positions: vec![position.clone(), position],
+        rack: String::new(),
     }
 }
 

@@ -34,7 +34,11 @@ impl Fetcher {
                 self.on_response(link, &address, response, output)
             }
             LinkEvent::Expiring { .. } => Ok(()),
-            LinkEvent::Down { error, .. } if error.is_denied() => Err(error),
+            LinkEvent::Down { link, error, .. }
+                if error.is_denied() && !self.is_read_replica(link.node) =>
+            {
+                Err(error)
+            }
             LinkEvent::Down { link, error, .. } => {
                 self.on_down(link, &error);
                 Ok(())
@@ -123,6 +127,9 @@ impl Fetcher {
             observer.on_high_watermark(id, generation, fetched.high_watermark);
         }
 
+        if let Some(follower) = fetched.read_replica {
+            partition.read_replica = Some(NodeId::new(follower));
+        }
         if fetched.records.is_empty() {
             return Ok(());
         }
@@ -170,6 +177,11 @@ impl Fetcher {
         error: Error,
         output: &Output,
     ) -> Result<()> {
+        // A follower may lag, so only the leader's errors count.
+        if self.return_to_leader(requested) {
+            return Ok(());
+        }
+
         let now = self.started_at.elapsed();
         let client = self.client.clone();
         let view = &client.view;
@@ -273,6 +285,7 @@ impl Fetcher {
             partition.record_failure(now, error.clone());
         }
 
+        self.leave_read_replica(link.node);
         for partition in self.partitions.values_mut() {
             if partition.leader == Some(link.node) {
                 partition.forget_leader();
@@ -328,7 +341,8 @@ impl Fetcher {
     }
 
     /// Whether, according to the current metadata, another node leads one of these partitions. That
-    /// does not matter if the caller has chosen the node.
+    /// does not matter if the caller has chosen the node. It is true of a follower, so an
+    /// unresponsive follower is abandoned early.
     fn is_deposed(&self, node: NodeId, partitions: &[RequestedPartition]) -> bool {
         if self.config.node.is_some() {
             return false;

@@ -36,6 +36,8 @@ pub(super) struct Partition {
     /// The leader at the last failure. Metadata that names the same node does not trigger an early
     /// retry.
     pub(super) failed_leader: Option<NodeId>,
+    /// The follower to which the leader has redirected this partition. It is kept until it fails.
+    pub(super) read_replica: Option<NodeId>,
     /// When records were last received.
     pub(super) last_records_at: Duration,
     pub(super) not_before: Duration,
@@ -66,6 +68,7 @@ impl Partition {
             is_in_flight: false,
             leader: None,
             failed_leader: None,
+            read_replica: None,
             last_records_at: Duration::ZERO,
             not_before: Duration::ZERO,
             failures: 0,
