@@ -9,3 +9,4 @@ mod membership;
 mod racks;
 mod rebuild;
 pub(crate) mod recover;
+mod zones;

@@ -1,15 +1,16 @@
-//! A TCP relay between clients and nodes that can cut off a single process.
+//! A TCP relay in front of nodes that can cut off a single process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+use quipu_runtime::free_ports;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::Cluster;
+use crate::{Cluster, NodeProcess};
 
 /// Size of the read buffer.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -25,8 +26,15 @@ const INODE: usize = 9;
 #[derive(Debug)]
 pub struct Network {
     relays: Vec<SocketAddr>,
-    cut: watch::Sender<Option<u32>>,
+    cut: watch::Sender<Option<Cut>>,
     _serving: JoinSet<()>,
+}
+
+/// The connections that are held: those that a process has opened, and all those through a relay.
+#[derive(Clone, Copy, Debug)]
+struct Cut {
+    process: u32,
+    relay: Option<u16>,
 }
 
 /// The ports of a connection: the client's, and that of the relay it connected to.
@@ -55,6 +63,25 @@ impl Network {
         Ok(Self { relays, cut, _serving: serving })
     }
 
+    /// Like [`Self::before`], but the relays carry the traffic between the nodes, and not that of
+    /// clients.
+    ///
+    /// # Errors
+    /// Fails if no port is free.
+    pub async fn between_nodes(cluster: &mut Cluster) -> Result<Self> {
+        let cut = watch::Sender::new(None);
+        let mut serving = JoinSet::new();
+        let relays: Vec<_> = cluster.nodes().iter().map(NodeProcess::peer_address).collect();
+        for (id, &relay) in (1..).zip(&relays) {
+            let listener = TcpListener::bind(relay).await?;
+            let node = free_ports(1)?[0];
+            cluster.node(id).set_flag(&format!("listeners.peer={node}"));
+            cluster.node(id).set_flag(&format!("listeners.peer-advertise={relay}"));
+            serving.spawn(serve(listener, relay.port(), node, cut.subscribe()));
+        }
+        Ok(Self { relays, cut, _serving: serving })
+    }
+
     /// A client URL that lists only the relays.
     #[must_use]
     pub fn url(&self) -> String {
@@ -64,7 +91,19 @@ impl Network {
 
     /// Cuts a process off from all nodes. Replaces any previous cut.
     pub fn cut(&self, process: u32) {
-        self.cut.send_replace(Some(process));
+        self.cut.send_replace(Some(Cut { process, relay: None }));
+    }
+
+    /// Cuts a node off from the others, after [`Self::between_nodes`]. Replaces any previous cut.
+    ///
+    /// # Errors
+    /// Fails if the node is not running, or has no relay.
+    pub fn isolate(&self, node: &NodeProcess) -> Result<()> {
+        let process = node.pid().context("the node is not running")?;
+        let relay = node.flag("listeners.peer-advertise").context("the node has no relay")?;
+        let relay: SocketAddr = relay.parse()?;
+        self.cut.send_replace(Some(Cut { process, relay: Some(relay.port()) }));
+        Ok(())
     }
 
     /// Restores all traffic. Held data is delivered first.
@@ -77,7 +116,7 @@ async fn serve(
     listener: TcpListener,
     relay: u16,
     node: SocketAddr,
-    cut: watch::Receiver<Option<u32>>,
+    cut: watch::Receiver<Option<Cut>>,
 ) {
     let mut links = JoinSet::new();
     while let Ok((client, from)) = listener.accept().await {
@@ -92,7 +131,7 @@ async fn link(
     client: TcpStream,
     ends: Ends,
     node: SocketAddr,
-    cut: watch::Receiver<Option<u32>>,
+    cut: watch::Receiver<Option<Cut>>,
 ) -> std::io::Result<()> {
     let node = TcpStream::connect(node).await?;
     client.set_nodelay(true)?;
@@ -109,12 +148,20 @@ async fn carry(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     ends: Ends,
-    mut cut: watch::Receiver<Option<u32>>,
+    mut cut: watch::Receiver<Option<Cut>>,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
+    // A process that is known not to own the connection. The lookup is too slow for every chunk.
+    let mut not_owner = None;
     loop {
         let count = from.read(&mut buffer).await?;
-        let is_through = |cut: &Option<u32>| cut.is_none_or(|process| is_of_another(ends, process));
+        let is_through = |cut: &Option<Cut>| {
+            let Some(Cut { process, relay }) = *cut else { return true };
+            if not_owner != Some(process) && is_of_another(ends, process) {
+                not_owner = Some(process);
+            }
+            not_owner == Some(process) && relay != Some(ends.relay)
+        };
         if cut.wait_for(is_through).await.is_err() {
             return Ok(());
         }

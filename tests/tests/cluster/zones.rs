@@ -1,0 +1,206 @@
+//! A reader fetches from the follower in its rack, and from the leader while that follower fails.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::{Client, NewRecord, NewTopic, Reader};
+use quipu_kafka_wire::KafkaError;
+use quipu_kafka_wire::api::{ApiVersionsRequest, FetchRequest, PartitionData};
+use quipu_runtime::free_ports;
+use quipu_testkit::{Cluster, ClusterOptions, KafkaConnection, Network, metrics, until};
+use tokio::time::timeout;
+
+use crate::kafka::requests::{batches, fetch, fetch_request};
+
+const TOPIC: &str = "fees";
+const WAIT: Duration = Duration::from_secs(120);
+
+fn rack(node: u64) -> String {
+    format!("zone-{node}")
+}
+
+/// Three nodes in three racks, a topic with one partition, and a reader in a follower's rack.
+struct Zones {
+    cluster: Cluster,
+    client: Client,
+    reader: Reader,
+    leader: u64,
+    follower: u64,
+    /// The number of records that were published and read.
+    count: u64,
+}
+
+impl Zones {
+    /// Returns once the reader fetches from the follower.
+    async fn start(mut cluster: Cluster) -> Result<Self> {
+        for (id, port) in (1..).zip(free_ports(3)?) {
+            cluster.node(id).set_flag(&format!("node.rack={}", rack(id)));
+            cluster.node(id).set_flag(&format!("listeners.kafka={port}"));
+        }
+        cluster.start_all()?;
+        cluster.wait_healthy().await?;
+
+        let admin = cluster.client().await?.admin();
+        admin.create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+        // Any other leader would hand its leadership over during the test.
+        let leader = until("the preferred leader", WAIT, async || {
+            let topic = admin.describe_topic(TOPIC).await?;
+            let partition = &topic.partitions[0];
+            partition.leader.filter(|it| *it == partition.replicas[0]).context("it does not lead")
+        })
+        .await?;
+        let follower = leader % 3 + 1;
+
+        let client = Client::builder(&cluster.url()).rack(rack(follower)).connect().await?;
+        let reader = client.reader(TOPIC).open().await?;
+        let mut zones = Self { cluster, client, reader, leader, follower, count: 0 };
+        zones.wait_for_local_reads().await?;
+        Ok(zones)
+    }
+
+    /// Publishes some records, and checks that the reader returns exactly those.
+    async fn exchange(&mut self) -> Result<()> {
+        for _ in 0..10 {
+            let value = self.count.to_string();
+            Box::pin(self.client.publish(NewRecord::new(TOPIC, value.clone()))).await?;
+
+            let record = timeout(WAIT, self.reader.next()).await?.context("the reader ended")??;
+            ensure!(record.offset == self.count, "expected {value}, got {record:?}");
+            ensure!(record.value.as_deref() == Some(value.as_bytes()), "{record:?}");
+            self.count += 1;
+        }
+        Ok(())
+    }
+
+    /// Waits for an exchange in which the other racks serve no byte.
+    async fn wait_for_local_reads(&mut self) -> Result<()> {
+        let waiting = Box::pin(async {
+            loop {
+                let before = self.remote_bytes().await?;
+                self.exchange().await?;
+                if self.remote_bytes().await? <= before {
+                    return anyhow::Ok(());
+                }
+            }
+        });
+        timeout(WAIT, waiting).await.context("the reader still fetches from other racks")?
+    }
+
+    async fn remote_bytes(&self) -> Result<f64> {
+        let mut bytes = 0.0;
+        for node in self.cluster.nodes().iter().filter(|node| node.id() != self.follower) {
+            bytes += metrics::of(node, "quipu_topic_out_bytes_total", &[TOPIC]).await?;
+        }
+        Ok(bytes)
+    }
+
+    /// Fetches from a node as this version of Kafka's Java client.
+    async fn fetch(
+        &self,
+        node: u64,
+        version: &str,
+        rack: &str,
+        offset: i64,
+    ) -> Result<PartitionData> {
+        let node = self.cluster.nodes().iter().find(|it| it.id() == node).context("no node")?;
+        let address = node.flag("listeners.kafka").context("no Kafka port")?;
+        let mut kafka = KafkaConnection::connect(address.parse()?).await?;
+
+        let client_software_name = "apache-kafka-java".to_owned();
+        let client_software_version = version.to_owned();
+        kafka.call(4, ApiVersionsRequest { client_software_name, client_software_version }).await?;
+
+        let request = FetchRequest { rack_id: rack.to_owned(), ..fetch_request(TOPIC, offset) };
+        fetch(&mut kafka, request).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_serves_only_its_rack_and_never_reports_an_offset_as_out_of_range() -> Result<()>
+{
+    #[derive(Debug, PartialEq)]
+    enum Outcome {
+        Records,
+        Redirect(u64),
+        Error(KafkaError),
+    }
+    const NOT_LEADER: Outcome = Outcome::Error(KafkaError::NotLeaderOrFollower);
+    const OUT_OF_RANGE: Outcome = Outcome::Error(KafkaError::OffsetOutOfRange);
+
+    let zones = Box::pin(Zones::start(Cluster::prepare(ClusterOptions::default())?)).await?;
+    zones.client.admin().delete_records(TOPIC, 0, Some(5)).await?;
+
+    let Zones { leader, follower, .. } = zones;
+    for (node, version, rack, offset, expected) in [
+        (leader, "4.0.0", rack(follower), 5, Outcome::Redirect(follower)),
+        (leader, "3.0.0", rack(follower), 5, Outcome::Records),
+        (leader, "4.0.0", rack(leader), 5, Outcome::Records),
+        (leader, "4.0.0", rack(9), 5, Outcome::Records),
+        (leader, "4.0.0", String::new(), 5, Outcome::Records),
+        (leader, "4.0.0", rack(follower), 0, OUT_OF_RANGE),
+        (leader, "4.0.0", rack(follower), i64::MAX, OUT_OF_RANGE),
+        (follower, "4.0.0", rack(follower), 5, Outcome::Records),
+        (follower, "4.0.0", rack(leader), 5, NOT_LEADER),
+        (follower, "4.0.0", String::new(), 5, NOT_LEADER),
+        (follower, "4.0.0", rack(follower), 0, NOT_LEADER),
+        (follower, "4.0.0", rack(follower), i64::MAX, NOT_LEADER),
+    ] {
+        let what = format!("{expected:?} from node {node} for {version} in {rack:?} at {offset}");
+        until(&what, WAIT, async || {
+            let fetched = zones.fetch(node, version, &rack, offset).await?;
+            let outcome = if fetched.error_code != KafkaError::None {
+                Outcome::Error(fetched.error_code)
+            } else if batches(&fetched)?.is_empty() {
+                Outcome::Redirect(u64::try_from(fetched.preferred_read_replica)?)
+            } else {
+                Outcome::Records
+            };
+            ensure!(outcome == expected, "got {outcome:?}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_gets_every_record_once_while_its_follower_is_killed() -> Result<()> {
+    let mut zones = Box::pin(Zones::start(Cluster::prepare(ClusterOptions::default())?)).await?;
+
+    zones.cluster.node(zones.follower).kill()?;
+    zones.exchange().await?;
+
+    zones.cluster.node(zones.follower).start()?;
+    zones.wait_for_local_reads().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_gets_every_record_once_while_its_follower_is_paused() -> Result<()> {
+    let mut zones = Box::pin(Zones::start(Cluster::prepare(ClusterOptions::default())?)).await?;
+
+    zones.cluster.node(zones.follower).pause()?;
+    zones.exchange().await?;
+
+    zones.cluster.node(zones.follower).resume()?;
+    zones.wait_for_local_reads().await
+}
+
+/// The reader can still reach the follower, which must send it back to the leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_gets_every_record_once_while_its_follower_is_cut_off() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions::default())?;
+    let network = Network::between_nodes(&mut cluster).await?;
+    let mut zones = Box::pin(Zones::start(cluster)).await?;
+
+    network.isolate(zones.cluster.node(zones.follower))?;
+    zones.exchange().await?;
+    until("the follower to reject a fetch of records that it has", WAIT, async || {
+        let fetched = zones.fetch(zones.follower, "4.0.0", &rack(zones.follower), 0).await?;
+        ensure!(fetched.error_code == KafkaError::NotLeaderOrFollower, "{:?}", fetched.error_code);
+        Ok(())
+    })
+    .await?;
+
+    network.heal();
+    zones.wait_for_local_reads().await
+}
