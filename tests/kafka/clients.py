@@ -17,6 +17,7 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         default (all but KafkaJS). If KAFKA_READ_COMMITTED is set, it reads only committed
                         records, as librdkafka and KafkaJS always do. kafka-go prints a transaction marker with the
                         key `|`, and fetches as few bytes as it can if KAFKA_SMALL_FETCHES is set.
+                        KAFKA_RACK sets `client.rack`, and a request timeout of 5 s (confluent-kafka and Java).
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery

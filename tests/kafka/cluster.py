@@ -43,6 +43,9 @@ class Cluster(Fixture):
             "QUIPU_TLS_KEY": f"{self.home}/certs/user-admin/tls.key",
         }
 
+    def settings_of(self, node: int) -> list[str]:
+        return self.settings
+
     def start_node(self, node: int) -> None:
         """Starts a node, or restarts it with its data. This does not wait for the node."""
         peers = ",".join(f"{peer}@{it['peer']}" for peer, it in self.listeners.items() if peer in self.members)
@@ -52,7 +55,7 @@ class Cluster(Fixture):
             files = {"certificate": "tls.crt", "key": "tls.key", "ca": "ca.crt"}
             settings += [f"tls.{key}=certs/node-{node}/{name}" for key, name in files.items()]
             settings += ["auth.client=require"]
-        command = ["quipu", "serve", *(f"--set={it}" for it in settings + self.settings)]
+        command = ["quipu", "serve", *(f"--set={it}" for it in settings + self.settings_of(node))]
         environment = {name: value for name, value in self.environment.items() if not name.startswith("QUIPU_")}
         self.nodes[node] = Process(command, self.home, environment)
 

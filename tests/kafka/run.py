@@ -43,6 +43,7 @@ import secure
 import serializers
 import streams
 import transactions
+import zones
 from cluster import Cluster
 from node import Fixture, Node
 from suite_outcome import Outcome
@@ -154,6 +155,9 @@ SUITES = {
             failover.a_group_survives_kills_of_its_coordinator_a_member_and_another_node,
             failover.a_group_survives_a_rolling_restart,
         ],
+    ),
+    "zones": Suite(
+        failover.both_clients, [zones.consumers_read_from_their_rack_and_lose_nothing_while_its_node_fails], zones.Zones
     ),
     "streams": Suite(streams.java, streams.TESTS),
     **TRANSACTIONS,

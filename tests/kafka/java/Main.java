@@ -157,6 +157,9 @@ public final class Main {
                 "session.timeout.ms", 6000,
                 "heartbeat.interval.ms", 500,
                 "auto.commit.interval.ms", 500));
+        if (System.getenv("KAFKA_RACK") != null) {
+            settings.putAll(Map.of("client.rack", System.getenv("KAFKA_RACK"), "request.timeout.ms", 5000));
+        }
         if (System.getenv("KAFKA_INSTANCE") != null) {
             settings.putAll(Map.of("group.instance.id", System.getenv("KAFKA_INSTANCE"), "session.timeout.ms", 120_000));
         }

@@ -95,6 +95,8 @@ def poll(consumer):
 def consume(group, *topics):
     timers = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "auto.commit.interval.ms": 500}
     settings = {**SERVERS, **timers, "group.id": group, "auto.offset.reset": "earliest"}
+    if "KAFKA_RACK" in os.environ:
+        settings |= {"client.rack": os.environ["KAFKA_RACK"], "socket.timeout.ms": 5000}
     if "KAFKA_INSTANCE" in os.environ:
         settings |= {"group.instance.id": os.environ["KAFKA_INSTANCE"], "session.timeout.ms": 120_000}
 
