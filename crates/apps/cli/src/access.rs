@@ -1,7 +1,7 @@
 //! `quipu role`, `quipu user`, `quipu token` and `quipu access`.
 
 mod issuers;
-mod unmatchable;
+pub(crate) mod unmatchable;
 
 use anyhow::Context;
 use quipu_client::{

@@ -9,17 +9,23 @@ use crate::output;
 
 /// Checks a role that was set against the users and user groups that hold it.
 pub(super) async fn check_role(admin: &Admin, role: &Role) {
-    if rule_with_user_in_topic(role).is_none() {
-        return;
+    if rule_with_user_in_topic(role).is_some() {
+        check_roles(admin, |other| other.name == role.name).await;
     }
+}
+
+/// Checks the selected roles against the users and user groups that hold them.
+pub(crate) async fn check_roles(admin: &Admin, is_selected: impl Fn(&Role) -> bool) {
     let Ok(access) = admin.list_access().await else { return };
     let Ok(issuers) = admin.list_issuers().await else { return };
 
-    let users = access.users.iter().map(|user| (&user.name, &user.roles));
-    let groups = issuers.groups.iter().map(|group| (&group.name, &group.roles));
-    let mut holders = users.chain(groups).filter(|(_, roles)| roles.contains(&role.name));
-    if let Some(text) = holders.find_map(|(holder, _)| warning(role, holder)) {
-        output::note(&text);
+    for role in access.roles.iter().filter(|role| is_selected(role)) {
+        let users = access.users.iter().map(|user| (&user.name, &user.roles));
+        let groups = issuers.groups.iter().map(|group| (&group.name, &group.roles));
+        let mut holders = users.chain(groups).filter(|(_, roles)| roles.contains(&role.name));
+        if let Some(text) = holders.find_map(|(holder, _)| warning(role, holder)) {
+            output::note(&text);
+        }
     }
 }
 

@@ -126,6 +126,9 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
     confirm("apply", args.yes, &consequence(&plan))?;
     let results = apply_plan(admin, &plan).await;
     print_json_report(global, args, &plan, &results)?;
+    if plan.changes.iter().any(|planned| matches!(planned.step, Step::Access(_))) {
+        crate::access::unmatchable::check_roles(admin, |_| true).await;
+    }
 
     let done_count = results.iter().filter(|result| matches!(result, Outcome::Done)).count();
     if done_count == results.len() {
