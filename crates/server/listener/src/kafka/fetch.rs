@@ -89,7 +89,8 @@ pub(super) async fn handle(
         first: 0,
         quota: quota.clone(),
         lists_all: true,
-        waits_for_records: true,
+        // kafka-go advances past removed records only if the response arrives before its wait ends.
+        waits_for_records: markers == MarkerHandling::Skips,
         isolation: isolation(request.isolation_level),
         rack_nodes: racks::nodes(call, &request.rack_id),
     };
