@@ -38,7 +38,7 @@ denied                  Checks the exceptions for a wrong token and for missing 
 console                 Checks the calls of kafka-ui and AKHQ (Java).
 admin                   Creates, describes and deletes a topic, and prints what it read (sarama).
 probe                   Prints the outcomes of many topic settings and limits (Java).
-timeout TOPIC           Lets two transactions time out, and commits `first` and `second` after them (Java).
+timeout TOPIC           Lets three transactions time out, and commits a record after each (Java).
 
 Times are milliseconds since 1970. If KAFKA_USER is set, a program logs in with KAFKA_PASSWORD by
 SASL PLAIN over TLS, and trusts the CA in the file KAFKA_CA. If KAFKA_JWT_FILE is set, confluent-kafka

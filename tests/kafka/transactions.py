@@ -261,9 +261,9 @@ def a_transaction_commits_aborts_and_is_fenced(node: Nodes, client: Program) -> 
 
 def a_producer_aborts_and_continues_after_a_timeout(cluster: Cluster, client: Program) -> None:
     """It does not run against Apache Kafka, which raises the epoch itself with `transaction.version` 2."""
-    cluster.create_topic("slow", 1)
+    cluster.create_topic("slow", 2)
     cluster.run(client.command("timeout", "slow"))
-    until("only the committed records", lambda: [it["value"] for it in cluster.events("slow")] == ["first", "second"])
+    until("only the committed records", lambda: [it["value"] for it in cluster.events("slow")] == ["first", "second", "third"])
 
 
 COPY = [

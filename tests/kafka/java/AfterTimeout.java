@@ -15,7 +15,7 @@ final class AfterTimeout {
 
             // After a failed record, the client requests the next epoch when it aborts.
             timeOut(producer, topic);
-            failAndAbort(producer, topic, InvalidProducerEpochException.class);
+            failAndAbort(producer, topic, 0, InvalidProducerEpochException.class);
             try {
                 commit(producer, topic, "first");
             } catch (KafkaException error) {
@@ -29,14 +29,19 @@ final class AfterTimeout {
             timeOut(producer, topic);
             producer.abortTransaction();
             producer.beginTransaction();
-            failAndAbort(producer, topic, UnknownProducerIdException.class);
+            failAndAbort(producer, topic, 0, UnknownProducerIdException.class);
             commit(producer, topic, "second");
+
+            // The coordinator rejects a partition that is new to the transaction.
+            timeOut(producer, topic);
+            failAndAbort(producer, topic, 1, UnknownProducerIdException.class);
+            commit(producer, topic, "third");
         }
     }
 
     private static void timeOut(KafkaProducer<String, String> producer, String topic) throws Exception {
         producer.beginTransaction();
-        producer.send(new ProducerRecord<>(topic, "timed out")).get();
+        producer.send(new ProducerRecord<>(topic, 0, null, "timed out")).get();
         try (var admin = Main.admin()) {
             while (admin.listTransactions().all().get().stream()
                     .noneMatch(it -> it.transactionalId().equals(topic) && it.state() == TransactionState.COMPLETE_ABORT)) {
@@ -45,9 +50,10 @@ final class AfterTimeout {
         }
     }
 
-    private static void failAndAbort(KafkaProducer<String, String> producer, String topic, Class<?> expected) throws Exception {
+    private static void failAndAbort(KafkaProducer<String, String> producer, String topic, int partition, Class<?> expected)
+            throws Exception {
         try {
-            producer.send(new ProducerRecord<>(topic, "rejected")).get();
+            producer.send(new ProducerRecord<>(topic, partition, null, "rejected")).get();
             throw new AssertionError("the record was accepted");
         } catch (ExecutionException error) {
             Main.assertEqual(error.getCause().getClass(), expected);
@@ -57,7 +63,7 @@ final class AfterTimeout {
 
     private static void commit(KafkaProducer<String, String> producer, String topic, String value) {
         producer.beginTransaction();
-        producer.send(new ProducerRecord<>(topic, value));
+        producer.send(new ProducerRecord<>(topic, 0, null, value));
         producer.commitTransaction();
     }
 }

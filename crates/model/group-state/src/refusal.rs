@@ -142,7 +142,7 @@ pub enum Refusal {
         /// The transactional id.
         id: GroupName,
     },
-    /// The producer has aborted a transaction that had timed out, and continues in the same epoch.
+    /// The epoch was raised, but no other producer has taken over, so this one may continue.
     #[error(
         "the last transaction of {:?} has timed out or was aborted by an operator: request the \
          next producer epoch",

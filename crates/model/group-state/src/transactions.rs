@@ -263,7 +263,10 @@ impl TransactionalId {
                 Ok(Outcome::Producer(self.current()))
             }
             TransactionCommand::Add { by, partitions, group } => {
-                if self.has_previous_aborted && self.previous == Some(by) {
+                // Adding a group is the first step of a commit in Kafka Streams, which then
+                // recovers only from `Fenced`.
+                let may_be_committing = group.is_some() && !self.has_previous_aborted;
+                if self.previous == Some(by) && !may_be_committing {
                     return Err(Refusal::EpochExpired { id: id.clone() });
                 }
                 self.check_producer(id, by)?;

@@ -68,7 +68,8 @@ async fn a_timeout_aborts_the_transaction_and_fences_its_epoch() -> Result<()> {
     shows(kafka, "|").await?;
     ensure!(stable_position(kafka).await? == -1);
     gets(kafka, producer.produce(TOPIC, 0, &["b"]), KafkaError::InvalidProducerEpoch).await?;
-    gets(kafka, producer.add_partitions(&[(TOPIC, 0)]), KafkaError::ProducerFenced).await?;
+    gets(kafka, producer.add_partitions(&[(TOPIC, 0)]), KafkaError::UnknownProducerId).await?;
+    gets(kafka, producer.add_group(GROUP), KafkaError::ProducerFenced).await?;
     gets(kafka, producer.end(true), KafkaError::ProducerFenced).await?;
 
     ok(kafka, producer.end(false)).await?;

@@ -179,18 +179,37 @@ fn a_producer_may_abort_after_a_timeout_or_an_operator_but_not_after_its_replace
 }
 
 #[test]
-fn an_epoch_that_has_timed_out_neither_opens_nor_aborts_another_transaction() {
+fn an_epoch_that_has_timed_out_adds_no_participant() {
+    let expired = Refusal::EpochExpired { id: name("t") };
+    let fenced = Refusal::Fenced { id: name("t") };
+    for (has_aborted, group, expected) in [
+        (false, None, &expired),
+        (false, Some(name("g")), &fenced),
+        (true, None, &expired),
+        (true, Some(name("g")), &expired),
+    ] {
+        let mut shard = Shard::default();
+        let by = shard.init(None).unwrap();
+        shard.add(by, 1).unwrap();
+        shard.change(TransactionCommand::Abort { key: Some(key(1)) }).unwrap();
+        if has_aborted {
+            shard.end(by, None, Abort).unwrap();
+        }
+
+        let command = TransactionCommand::Add { by, partitions: [partition(1)].into(), group };
+        let add = Command::Transaction { id: name("t"), command };
+        let refusal = shard.groups.apply(TimestampMs::new(0), add).0.unwrap_err();
+        assert_eq!(refusal, *expected);
+    }
+}
+
+#[test]
+fn an_epoch_that_has_timed_out_does_not_abort_the_next_transaction() {
     let mut shard = Shard::default();
     let by = shard.init(None).unwrap();
     shard.add(by, 1).unwrap();
     shard.change(TransactionCommand::Abort { key: Some(key(1)) }).unwrap();
     shard.change(TransactionCommand::Ended { key: key(1) }).unwrap();
-    shard.end(by, None, Abort).unwrap();
-
-    let command = TransactionCommand::Add { by, partitions: [partition(0)].into(), group: None };
-    let add = Command::Transaction { id: name("t"), command };
-    let refusal = shard.groups.apply(TimestampMs::new(0), add).0.unwrap_err();
-    assert_eq!(refusal, Refusal::EpochExpired { id: name("t") });
 
     let next = shard.init(Some(by)).unwrap();
     shard.add(next, 1).unwrap();
