@@ -51,7 +51,8 @@ use table::Table;
 ///
 /// - Delivery is at least once. After a crash, a lost partition or an unacknowledged message,
 ///   reading resumes at the group's position, which is the lowest unacknowledged offset.
-/// - Partitions take turns, so the backlog of one does not block the others.
+/// - Partitions take turns, so the backlog of one does not block the others. A member that resumes
+///   at its group's positions starts with a random partition.
 /// - An error in one partition (damaged records, a position out of range) is an item of the stream.
 ///   The other partitions continue. The failed partition continues after [`Self::seek`] or when it
 ///   is assigned again.

@@ -20,12 +20,14 @@ use crate::error::OffsetOutOfRange;
 use crate::link::{Fetch, LinkEvent, NodeLink};
 use crate::shared::Shared;
 use crate::stall::StallWarning;
-use crate::{Error, Result};
+use crate::{Error, Result, backoff};
 
 mod answer;
+mod first_round;
 mod partition;
 mod rack;
 
+use first_round::FirstRound;
 use partition::{Partition, Stall};
 
 const EVENTS_MAX: usize = 64;
@@ -58,6 +60,7 @@ pub(crate) struct Fetcher {
     observer: Option<Arc<dyn Observer>>,
     /// If set, all partitions of this topic are read, including those added later.
     grows_with: Option<Arc<str>>,
+    first_round: FirstRound,
     started_at: Instant,
     partitions: BTreeMap<PartitionId, Partition>,
     nodes: HashMap<NodeId, Node>,
@@ -111,6 +114,7 @@ impl Fetcher {
             config,
             observer: None,
             grows_with: None,
+            first_round: FirstRound::NotStarted,
             started_at: Instant::now(),
             nodes: HashMap::new(),
             next_tick: Duration::ZERO,
@@ -153,6 +157,8 @@ impl Fetcher {
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
                 return Ok(());
             }
+
+            self.advance_first_round(now, output);
             let check_at = self.send_requests(now, output)?;
             self.wait(check_at, output).await?;
         }
@@ -312,6 +318,15 @@ impl Fetcher {
             return Ok(());
         }
 
+        let is_of_first_round =
+            self.first_round.is_running() && ids.iter().any(|id| !self.partitions[id].was_tried());
+        if is_of_first_round {
+            // One partition may fill the whole response.
+            ids.sort_by_cached_key(|_| backoff::random());
+        }
+        // Partitions without records must not prolong the round.
+        let max_wait = if is_of_first_round { Duration::ZERO } else { self.config.max_wait };
+
         node.last_request_id += 1;
         // The server fills a response starting at the index derived from the request id. Put the
         // partition that has waited longest at that index.
@@ -338,7 +353,7 @@ impl Fetcher {
 
         let request = v1::FetchRequest {
             request_id: node.last_request_id,
-            max_wait_ms: u32::try_from(self.config.max_wait.as_millis()).unwrap_or(u32::MAX),
+            max_wait_ms: u32::try_from(max_wait.as_millis()).unwrap_or(u32::MAX),
             min_bytes: 1,
             max_bytes: u32::try_from(self.config.fetch_bytes).expect("validated"),
             positions,

@@ -1,6 +1,7 @@
 //! The buffer between the fetch task and the reader, bounded in bytes.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -79,16 +80,22 @@ struct Failure {
     error: Error,
 }
 
-fn belongs_to(item: &Result<Chunk, Failure>, id: PartitionId) -> bool {
+fn partition_of(item: &Result<Chunk, Failure>) -> Option<PartitionId> {
     match item {
-        Ok(chunk) => chunk.id == id,
-        Err(failure) => failure.id == Some(id),
+        Ok(chunk) => Some(chunk.id),
+        Err(failure) => failure.id,
     }
+}
+
+fn belongs_to(item: &Result<Chunk, Failure>, id: PartitionId) -> bool {
+    partition_of(item) == Some(id)
 }
 
 #[derive(Debug, Default)]
 struct State {
     items: VecDeque<Result<Chunk, Failure>>,
+    /// See [`Output::hold`].
+    is_held: bool,
     /// Set when fetching has ended, either because it is complete or with an error.
     end: Option<Result<()>>,
 }
@@ -157,6 +164,24 @@ impl Output {
         state.items.make_contiguous().sort_by_key(|item| belongs_to(item, id));
     }
 
+    /// Withholds all items from the reader until [`Self::release_shuffled`] or [`Self::end`].
+    pub(super) fn hold(&self) {
+        self.lock().is_held = true;
+    }
+
+    /// Ends [`Self::hold`], with the partitions in random order.
+    pub(super) fn release_shuffled(&self) {
+        let random = RandomState::new();
+        let mut state = self.lock();
+        // The sort is stable, so each partition keeps its order. Interruptions stay in front.
+        let items = state.items.make_contiguous();
+        items.sort_by_key(|item| partition_of(item).map(|id| random.hash_one(id)));
+        state.is_held = false;
+        drop(state);
+
+        self.reader.wake();
+    }
+
     /// Discards the buffered data of one partition.
     pub(crate) fn discard(&self, id: PartitionId) {
         let mut state = self.lock();
@@ -178,6 +203,9 @@ impl Output {
     pub(crate) fn poll_take(&self, context: &mut Context<'_>) -> Poll<Option<Result<Chunk>>> {
         self.reader.register(context.waker());
         let mut state = self.lock();
+        if state.is_held && state.end.is_none() {
+            return Poll::Pending;
+        }
         if let Some(item) = state.items.pop_front() {
             return Poll::Ready(Some(item.map_err(|failure| failure.error)));
         }
@@ -233,6 +261,26 @@ mod tests {
         assert!(matches!(first, Poll::Ready(Some(Ok(chunk))) if chunk.id.index.get() == 3));
         assert!(matches!(output.poll_take(&mut context), Poll::Ready(Some(Err(_)))));
         assert!(matches!(output.poll_take(&mut context), Poll::Ready(None)));
+    }
+
+    #[test]
+    fn held_chunks_are_released_in_the_order_of_their_partition() {
+        let output = Arc::new(Output::new());
+        let waker = noop_waker();
+        let mut context = Context::from_waker(&waker);
+        output.hold();
+        for from in 0..3 {
+            output.put(Chunk { from, ..chunk(3) });
+            output.put(Chunk { from, ..chunk(4) });
+        }
+        assert!(output.poll_take(&mut context).is_pending());
+
+        output.release_shuffled();
+
+        for from in [0, 1, 2, 0, 1, 2] {
+            let taken = output.poll_take(&mut context);
+            assert!(matches!(taken, Poll::Ready(Some(Ok(chunk))) if chunk.from == from));
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Members of a group: positions, assignments, revocations, pause and seek.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -396,4 +396,30 @@ async fn a_slow_application_gets_a_new_record_before_the_backlog_of_another_part
             }
         }
     }
+}
+
+/// Node 1 leads the partitions 0 and 2, and node 2 leads partition 1 and the empty partition 3.
+#[tokio::test]
+async fn short_lived_members_advance_every_partition_with_a_backlog() {
+    const RUNS_MAX: u32 = 100;
+    let cluster = Cluster::start(2, 4).await;
+    let client = cluster.client().await;
+    cluster.lock().groups.assigned = vec![0, 1, 2, 3];
+    let mut unread = BTreeSet::from([0, 1, 2]);
+    for partition in &unread {
+        fill(&client, *partition, RUNS_MAX, 50).await;
+    }
+
+    for _ in 0..RUNS_MAX {
+        let mut consumer = member(&client).join().await.unwrap();
+        let message = next(&mut consumer).await;
+        message.ack().await.unwrap();
+        consumer.shutdown(Duration::from_secs(10)).await.unwrap();
+
+        unread.remove(&message.partition);
+        if unread.is_empty() {
+            break;
+        }
+    }
+    assert!(unread.is_empty(), "no member has read {unread:?}");
 }

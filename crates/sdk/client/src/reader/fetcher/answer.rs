@@ -63,6 +63,7 @@ impl Fetcher {
         for requested in &request.partitions {
             if let Some(partition) = self.current_partition(*requested) {
                 partition.is_in_flight = false;
+                partition.has_response = true;
             }
         }
 

@@ -30,6 +30,8 @@ pub(super) struct Partition {
     pub(super) has_bounds: bool,
     /// Whether the partition is part of an in-flight request.
     pub(super) is_in_flight: bool,
+    /// Whether a request for the partition has had a response.
+    pub(super) has_response: bool,
     /// The current leader. It is kept until it fails or stops returning records, because metadata
     /// that arrives in the meantime may be stale.
     pub(super) leader: Option<NodeId>,
@@ -66,6 +68,7 @@ impl Partition {
             end: planned.bounds.and_then(|bounds| bounds.end),
             has_bounds: planned.bounds.is_some(),
             is_in_flight: false,
+            has_response: false,
             leader: None,
             failed_leader: None,
             read_replica: None,
@@ -76,6 +79,11 @@ impl Partition {
             last_failure_at: Duration::ZERO,
             last_error: None,
         }
+    }
+
+    /// Whether an attempt to fetch has finished, successfully or not.
+    pub(super) fn was_tried(&self) -> bool {
+        self.has_response || self.failures > 0
     }
 
     pub(super) fn is_done(&self) -> bool {
