@@ -130,6 +130,8 @@ impl Fetcher {
 
         if let Some(follower) = fetched.read_replica {
             partition.read_replica = Some(NodeId::new(follower));
+            // The first round waits for the follower's records.
+            partition.has_response = false;
         }
         if fetched.records.is_empty() {
             return Ok(());
