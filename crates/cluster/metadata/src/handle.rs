@@ -170,6 +170,7 @@ impl Metadata {
         let mut redirected_to = None;
         let mut attempt = 0;
         loop {
+            let follows_redirect = redirected_to.is_some();
             if let Some(node) = redirected_to.take().or_else(|| self.candidate(attempt)) {
                 let clock = &self.inner.clock;
                 let attempt_deadline = deadline.earlier(Deadline::after(clock, ATTEMPT_TIMEOUT));
@@ -197,7 +198,8 @@ impl Metadata {
                 let error = self.deadline_error(may_have_applied);
                 return Err(Failure { error, may_have_applied });
             }
-            if redirected_to.is_none() {
+            // Only the first redirect is followed immediately, because nodes may name each other.
+            if redirected_to.is_none() || follows_redirect {
                 tokio::time::sleep(PAUSE.min(deadline.remaining(&self.inner.clock))).await;
             }
             attempt += 1;
