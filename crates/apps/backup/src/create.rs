@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_client::Client;
+use quipu_client::framework::with_jitter;
 use quipu_objects::Objects;
 use quipu_types::erasure::Erasure;
 use quipu_types::{ErrorCode, TimestampMs};
@@ -30,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of backup points that one run takes before it fails. A point is lost when a node
 /// restarts, so a rolling restart costs one point per node.
 const POINTS_MAX: u32 = 10;
+/// The pause before inheriting again, after a concurrent run has changed the base.
+const INHERIT_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for saving or deleting the progress file at the end of a run. The storage may be the
 /// reason why the run failed, so the wait must be bounded.
 const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -140,6 +143,7 @@ impl<'a> Run<'a> {
             // only once, and would miss them in our current file, so continue under a new run id.
             let run = std::mem::replace(&mut self.copier.run, new_run_id());
             self.copier.repository.delete(Folder::Unfinished, &run).await?;
+            tokio::time::sleep(with_jitter(INHERIT_PAUSE)).await;
         };
 
         let mut point_count = 0;
