@@ -21,6 +21,8 @@ use crate::metrics;
 
 /// The pause before a call is repeated, after the client's own retries have failed.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause before a stream is read again, after an append has had a conflict.
+pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of parsed definitions in the cache of a handle.
 const CACHED_MAX: usize = 16;
 
@@ -145,7 +147,10 @@ impl Flow {
             match Box::pin(streams.append(&self.0.definitions, &flow, expected(head), events)).await
             {
                 // Another program has applied a version meanwhile.
-                Err(error) if error.actual_revision().is_some() => continue,
+                Err(error) if error.actual_revision().is_some() => {
+                    tokio::time::sleep(framework::with_jitter(CONFLICT_PAUSE)).await;
+                    continue;
+                }
                 Err(error) => return Err(error),
                 Ok(_) => {}
             }

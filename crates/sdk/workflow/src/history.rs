@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::decide::Decision;
 use crate::definition::Definition;
 use crate::event::{FlowEvent, FlowState, ID_HEADER, Scheduled, Stored, TENANT_HEADER, decode};
-use crate::flow::{Flow, expected};
+use crate::flow::{CONFLICT_PAUSE, Flow, expected};
 use crate::metrics;
 use crate::progress::Progress;
 
@@ -125,6 +125,7 @@ impl Flow {
         id: Option<&str>,
         decide: impl Fn(&History, &mut Decision) -> Result<T>,
     ) -> Result<T> {
+        let mut is_retry = false;
         loop {
             let mut decision = Decision::new(&history.progress, history.now());
             let output = decide(history, &mut decision)?;
@@ -142,6 +143,12 @@ impl Flow {
             if !matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
                 return Err(error);
             }
+
+            // One conflict is normal, for example when parallel steps report their results.
+            if is_retry {
+                tokio::time::sleep(framework::with_jitter(CONFLICT_PAUSE)).await;
+            }
+            is_retry = true;
             *history = Box::pin(self.load_with(&history.key, history.missing_definition)).await?;
         }
     }
