@@ -233,7 +233,7 @@ impl<'a> Load<'a> {
 
     /// Evens out the replica counts, because choosing sets greedily can leave one node with two
     /// replicas more than another. Moves followers from the most loaded node to the least loaded
-    /// node, unless a set would then span fewer racks.
+    /// node, unless more replicas of a set would then share a rack.
     fn even_out(&mut self, new_sets: &mut [Vec<NodeId>]) {
         while let Some(Correction { set_index, position, replacement }) =
             self.next_correction(new_sets)
@@ -260,22 +260,25 @@ impl<'a> Load<'a> {
             let position = follower_index + 1;
             let mut corrected = set.clone();
             corrected[position] = emptiest;
-            if !set.contains(&emptiest) && self.racks_in(&corrected) >= self.racks_in(set) {
+            let keeps_spread =
+                self.same_rack(&corrected, emptiest) <= self.same_rack(set, set[position]);
+            if !set.contains(&emptiest) && keeps_spread {
                 return Some(Correction { set_index, position, replacement: emptiest });
             }
         }
         None
     }
 
-    fn racks_in(&self, set: &[NodeId]) -> usize {
-        set.iter().map(|node| self.racks[node]).collect::<BTreeSet<&str>>().len()
+    /// The number of members of `set` that are in the rack of `node`.
+    fn same_rack(&self, set: &[NodeId], node: NodeId) -> usize {
+        let rack = self.racks[&node];
+        set.iter().filter(|other| self.racks[other] == rack).count()
     }
 
     fn cost(&self, set: &[NodeId], node: NodeId) -> Cost {
-        let rack = self.racks[&node];
         let leader = set[0];
         Cost {
-            same_rack: set.iter().filter(|other| self.racks[other] == rack).count(),
+            same_rack: self.same_rack(set, node),
             replicas: self.replicas[&node],
             same_leader: self.pairs.get(&(leader, node)).copied().unwrap_or_default(),
             node,

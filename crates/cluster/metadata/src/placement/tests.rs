@@ -179,3 +179,11 @@ fn a_decommissioning_node_gets_no_replicas_even_if_it_is_the_emptiest() {
         assert!(made.iter().flatten().all(|node| *node != NodeId::new(4)), "{made:?}");
     }
 }
+
+#[test]
+fn a_larger_rack_does_not_get_three_of_five_replicas() {
+    let sites = sites(&[0, 0, 0, 1, 1, 2, 2]);
+    for set in shards(Rule::LeastLoaded, &sites, &[], 5, 2) {
+        assert!(!Racks::of(&sites).can_spread(&set), "{set:?}");
+    }
+}
