@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, NewRecord, NewTopic, Reader};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use quipu_client::{Client, NewErasure, NewRecord, NewTopic, Reader};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{ApiVersionsRequest, FetchRequest, PartitionData};
 use quipu_runtime::free_ports;
-use quipu_testkit::{Cluster, ClusterOptions, KafkaConnection, Network, metrics, until};
+use quipu_testkit::{
+    Cluster, ClusterOptions, KafkaConnection, Network, TransactionRequest, TransactionalProducer,
+    metrics, until,
+};
+use quipu_types::record::{BatchHeader, ValidatedBatch};
 use tokio::time::timeout;
 
 use crate::kafka::requests::{batches, fetch, fetch_request};
@@ -94,7 +99,13 @@ impl Zones {
         Ok(bytes)
     }
 
-    /// Fetches from a node as this version of Kafka's Java client.
+    async fn connect(&self, node: u64) -> Result<KafkaConnection> {
+        let node = self.cluster.nodes().iter().find(|it| it.id() == node).context("no node")?;
+        let address = node.flag("listeners.kafka").context("no Kafka port")?;
+        KafkaConnection::connect(address.parse()?).await
+    }
+
+    /// Fetches committed records from a node as this version of Kafka's Java client.
     async fn fetch(
         &self,
         node: u64,
@@ -102,17 +113,132 @@ impl Zones {
         rack: &str,
         offset: i64,
     ) -> Result<PartitionData> {
-        let node = self.cluster.nodes().iter().find(|it| it.id() == node).context("no node")?;
-        let address = node.flag("listeners.kafka").context("no Kafka port")?;
-        let mut kafka = KafkaConnection::connect(address.parse()?).await?;
+        let mut kafka = self.connect(node).await?;
 
         let client_software_name = "apache-kafka-java".to_owned();
         let client_software_version = version.to_owned();
         kafka.call(4, ApiVersionsRequest { client_software_name, client_software_version }).await?;
 
-        let request = FetchRequest { rack_id: rack.to_owned(), ..fetch_request(TOPIC, offset) };
+        let rack_id = rack.to_owned();
+        let request = FetchRequest { rack_id, isolation_level: 1, ..fetch_request(TOPIC, offset) };
         fetch(&mut kafka, request).await
     }
+
+    /// The values that a node returns to a reader in its rack. Its log must start at `start`.
+    async fn values(&self, node: u64, start: u64) -> Result<String> {
+        let mut values = Vec::new();
+        let mut offset = start;
+        loop {
+            let fetched = self.fetch(node, "4.0.0", &rack(node), offset.cast_signed()).await?;
+            ensure!(fetched.error_code == KafkaError::None, "{fetched:?}");
+            ensure!(fetched.log_start_offset == start.cast_signed(), "{fetched:?}");
+            let mut rest = Bytes::from(fetched.records.0.concat());
+            if rest.is_empty() {
+                return Ok(String::from_utf8(values)?);
+            }
+
+            while let Some(header) = BatchHeader::decode(&rest) {
+                let length = usize::try_from(header.batch_length)?;
+                let batch = rest.split_to(BatchHeader::LENGTH_PREFIX_BYTES + length);
+                offset = header.end_offset().get();
+                if !header.is_control() {
+                    values.extend(first_value(&ValidatedBatch::parse(batch)?)?);
+                }
+            }
+        }
+    }
+
+    async fn wait_for_values(&self, start: u64, expected: &str) -> Result<()> {
+        until(&format!("the values {expected:?} on every node"), WAIT, async || {
+            for node in 1..=3 {
+                let values = self.values(node, start).await?;
+                ensure!(values == expected, "node {node} returns {values:?}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Publishes a record whose key and value are `text`.
+    async fn publish(&self, text: &str) -> Result<()> {
+        Box::pin(self.client.publish(NewRecord::new(TOPIC, text).key(text))).await?;
+        Ok(())
+    }
+
+    async fn transactional_producer(&self) -> Result<TransactionalProducer> {
+        until("a coordinator", WAIT, async || {
+            let (coordinator, _) = self.connect(1).await?.coordinator("billing").await?;
+            let mut kafka = self.connect(coordinator).await?;
+            TransactionalProducer::init(&mut kafka, "billing", 600_000).await
+        })
+        .await
+    }
+
+    /// Sends a request to each node in turn, until the leader or the coordinator accepts it.
+    async fn transact(&self, request: impl TransactionRequest) -> Result<()> {
+        until("a node to accept the request", WAIT, async || {
+            let mut codes = Vec::new();
+            for node in 1..=3 {
+                let code = self.connect(node).await?.transact(&request).await?;
+                if code == KafkaError::None {
+                    return Ok(());
+                }
+                codes.push(code);
+            }
+            bail!("{codes:?}")
+        })
+        .await
+    }
+
+    /// Returns once the erasure is complete.
+    async fn erase(&self, key: &'static str) -> Result<()> {
+        let admin = self.client.admin();
+        let keys = vec![Bytes::from(key)];
+        let erasure = NewErasure { keys, topics: vec![TOPIC.to_owned()], ..NewErasure::default() };
+        let id = Box::pin(admin.start_erasure(erasure)).await?.id;
+
+        until("the erasure", WAIT, async || {
+            let receipt = Box::pin(admin.erasure(id)).await?;
+            ensure!(receipt.completed_ms.is_some(), "{receipt:?}");
+            Ok(())
+        })
+        .await
+    }
+}
+
+fn first_value(batch: &ValidatedBatch) -> Result<Bytes> {
+    let section = quipu_compression::decompress(batch.codec(), &batch.section(), usize::MAX)?;
+    let (_, record) = batch.records_of(section).next().context("no record")??;
+    record.value.context("no value")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_hide_the_same_trimmed_aborted_and_erased_records_as_their_leader() -> Result<()>
+{
+    let zones = Box::pin(Zones::start(Cluster::prepare(ClusterOptions::default())?)).await?;
+    let start = zones.count;
+    zones.publish("a").await?;
+    zones.publish("b").await?;
+
+    let mut producer = zones.transactional_producer().await?;
+    zones.transact(producer.add_partitions(&[(TOPIC, 0)])).await?;
+    zones.transact(producer.produce(TOPIC, 0, &["x"])).await?;
+    zones.publish("c").await?;
+
+    // The trim is last, so a node with the new log start also has the open transaction.
+    zones.client.admin().delete_records(TOPIC, 0, Some(start)).await?;
+    zones.wait_for_values(start, "ab").await?;
+
+    zones.transact(producer.end(false)).await?;
+    zones.wait_for_values(start, "abc").await?;
+
+    // A complete erasure allows no lag, so only errors are retried.
+    zones.erase("b").await?;
+    for node in 1..=3 {
+        let values = until("a response", WAIT, || zones.values(node, start)).await?;
+        ensure!(values == "ac", "node {node} returns {values:?}");
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
