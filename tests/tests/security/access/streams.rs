@@ -85,6 +85,7 @@ async fn a_change_of_access_takes_effect_on_every_node() -> Result<()> {
     let mut secured = Secured::prepare(3, &["auth.admin-token=env:ROOT_TOKEN"]).await?;
     for node in 1..=3 {
         secured.configure_tls(node);
+        secured.cluster.node(node).set_flag(&format!("node.rack=zone-{node}"));
         secured.cluster.node(node).set_variable("ROOT_TOKEN", ADMIN_TOKEN);
     }
     secured.cluster.start_all()?;
@@ -93,6 +94,7 @@ async fn a_change_of_access_takes_effect_on_every_node() -> Result<()> {
     cases! {
         site;
         what_one_node_grants_the_next_allows_at_once
+        a_follower_serves_its_rack_only_with_the_permission_to_subscribe
         a_revoked_token_and_a_disabled_user_lose_their_streams
     }
 
@@ -117,6 +119,30 @@ async fn what_one_node_grants_the_next_allows_at_once(site: &Site) -> Result<()>
         denied(newcomer.call(v1::DescribeClusterRequest::default()).await, "inspect")?;
         here.call(requests::change(vec![role(&name, &["inspect"], &[])])).await?;
         newcomer.call(v1::DescribeClusterRequest::default()).await?;
+    }
+    Ok(())
+}
+
+async fn a_follower_serves_its_rack_only_with_the_permission_to_subscribe(
+    site: &Site,
+) -> Result<()> {
+    let id = site.topic("wages").await?;
+    site.set_rules("payroll", &["subscribe:wages"], &[]).await?;
+    site.set_rules("intern", &["describe:wages"], &[]).await?;
+    let payroll_token = site.token("payroll").await?;
+    let intern_token = site.token("intern").await?;
+
+    for node in NODES {
+        let fetch = || FetchRequest { rack: format!("zone-{node}"), ..requests::fetch(&id, 0) };
+        let payroll = site.with_token(node, &payroll_token).await?;
+        until("the event", WAIT, async || {
+            let fetched = payroll.call(fetch()).await?;
+            ensure!(fetched.partitions.iter().any(|it| !it.records.is_empty()), "{fetched:?}");
+            Ok(())
+        })
+        .await?;
+
+        denied(payroll.with_token(&intern_token).call(fetch()).await, "subscribe:wages")?;
     }
     Ok(())
 }
