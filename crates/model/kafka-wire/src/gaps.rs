@@ -4,6 +4,7 @@
 //! as a record without key and value, so such a batch is rewritten as Kafka's log cleaner leaves
 //! it. A batch without any record, such as an aborted one for a committed reader, is never sent.
 //! docs/adr/2027-01-01-no-empty-batches-for-kafka.md says what each client would do with it.
+//! A queue marker counts as such a batch, because kafka-go would deliver it as a record.
 
 use std::error::Error;
 
@@ -28,10 +29,13 @@ pub enum MarkerHandling {
     Delivers,
 }
 
-/// Whether any of the stored batches has gaps. Each buffer holds whole batches.
+/// Whether any of the stored batches has gaps or is a queue marker. Each buffer holds whole batches.
 #[must_use]
 pub fn has_gaps(buffers: &[Bytes]) -> bool {
-    buffers.iter().flat_map(batches).any(|(header, _)| header.has_gaps())
+    buffers
+        .iter()
+        .flat_map(batches)
+        .any(|(header, _)| header.has_gaps() || header.is_queue_marker())
 }
 
 /// Returns the batches of a fetch at the offset `from` without gaps. Batches that have no gaps are
@@ -52,10 +56,10 @@ pub fn remove_gaps(
     let mut parts = Vec::new();
     let mut omitted_last = None;
     for (header, bytes) in buffers.iter().flat_map(batches) {
-        let part = if !header.has_gaps() {
-            Some(bytes)
-        } else if header.is_empty() {
+        let part = if header.is_empty() || header.is_queue_marker() {
             None
+        } else if !header.has_gaps() {
+            Some(bytes)
         } else if *budget_bytes == 0 {
             break;
         } else {
@@ -181,13 +185,21 @@ mod tests {
             .unwrap()
     }
 
-    /// Describes the response from a log of [`compacted`] batches. Each batch is shown as the
-    /// offsets of its records, and the offset at which a client continues.
+    /// As [`response_from`], for a log of [`compacted`] batches.
     fn response(log: &[&[u64]], from: u64, markers: MarkerHandling) -> String {
+        let log: Vec<Bytes> = log.iter().map(|kept| compacted(kept, Codec::None)).collect();
+        response_from(&log, from, markers)
+    }
+
+    /// Describes the response from a log. Each batch is shown as the offsets of its records, and
+    /// the offset at which a client continues.
+    fn response_from(log: &[Bytes], from: u64, markers: MarkerHandling) -> String {
         let mut stored = Vec::new();
-        for (kept, index) in log.iter().zip(0_u64..) {
-            let mut batch = compacted(kept, Codec::None).to_vec();
-            batch[..8].copy_from_slice(&(6 * index).to_be_bytes());
+        let mut next = Offset::ZERO;
+        for batch in log {
+            let mut batch = batch.to_vec();
+            batch[..8].copy_from_slice(&next.get().to_be_bytes());
+            next = BatchHeader::decode(&batch).unwrap().end_offset();
             stored.push(Bytes::from(batch));
         }
 
@@ -249,6 +261,25 @@ mod tests {
         assert_eq!(response(&[&[], &[]], 0, markers), "blank [-1] to 12");
         assert_eq!(response(&[&[1]], 2, markers), "blank [1] to 6");
         assert_eq!(response(&[&[1], &[], &[]], 0, markers), "[1] to 6");
+    }
+
+    #[test]
+    fn queue_markers_are_omitted_and_every_client_advances_past_them() {
+        let marker = ValidatedBatch::queue_marker(TimestampMs::new(0), b"withdrawal");
+        let markers = vec![marker.bytes().clone(); 3_000];
+        let record = [compacted(&[0], Codec::None)];
+        assert!(has_gaps(&markers));
+
+        let at_start = [&markers[..], &record[..]].concat();
+        let at_end = [&record[..], &markers[..]].concat();
+        for (log, if_skipped, if_delivered) in [
+            (at_start, "[3000] to 3006", "[3000] to 3006"),
+            (at_end, "[0] to 6, marker [3005] to 3006", "[0] to 6"),
+            (markers, "marker [2999] to 3000", "blank [-1] to 3000"),
+        ] {
+            assert_eq!(response_from(&log, 0, MarkerHandling::Skips), if_skipped);
+            assert_eq!(response_from(&log, 0, MarkerHandling::Delivers), if_delivered);
+        }
     }
 
     #[test]

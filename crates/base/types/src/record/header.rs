@@ -245,6 +245,12 @@ impl BatchHeader {
         self.attributes & BATCH_IS_CONTROL != 0
     }
 
+    /// Whether this marker stores a withdrawal or a postponement, instead of ending a transaction.
+    #[must_use]
+    pub const fn is_queue_marker(&self) -> bool {
+        self.is_control() && !self.is_transactional()
+    }
+
     /// Whether the batch may contain gaps left by compaction.
     #[must_use]
     pub const fn has_gaps(&self) -> bool {

@@ -79,8 +79,7 @@ impl SegmentReader {
 
         each_batch(old, |batch| {
             let rewritten = if !has_keys(batch, is_aborted)? {
-                // Readers still need a transaction marker that holds a page of aborted ranges.
-                if batch.page().is_some() {
+                if is_needed_marker(batch) {
                     None
                 } else {
                     Some(ValidatedBatch::emptied(batch.header()))
@@ -113,8 +112,7 @@ fn survey(
 
     each_batch(sealed, |batch| {
         if !has_keys(batch, is_aborted)? {
-            // Aborted batches and markers are removed, unless they hold a page of aborted ranges.
-            if batch.page().is_none() {
+            if !is_needed_marker(batch) {
                 removable_records += u64::from(batch.record_count());
             }
             return Ok(());
@@ -183,6 +181,12 @@ fn retain_records(
         return Ok(Some(plain));
     }
     Ok(Some(contents::compressed(plain, batch.codec())))
+}
+
+/// Whether a marker may say that a remaining record is aborted, withdrawn or postponed. Compaction
+/// removes all other markers.
+fn is_needed_marker(batch: &ValidatedBatch) -> bool {
+    batch.header().is_queue_marker() || batch.page().is_some()
 }
 
 fn is_tombstone(record: &Record) -> bool {
