@@ -84,7 +84,6 @@ impl Erasure {
     }
 
     /// Whether the record with this offset and key is erased.
-    #[cfg(feature = "erasure")]
     #[must_use]
     pub fn erases(&self, partition: PartitionId, offset: Offset, key: Option<&[u8]>) -> bool {
         offset < self.end(partition) && key.is_some_and(|key| self.keys.matches(key))
@@ -106,10 +105,7 @@ impl KeyHashes {
     pub fn count(&self) -> usize {
         self.hashes.len()
     }
-}
 
-#[cfg(feature = "erasure")]
-impl KeyHashes {
     #[must_use]
     pub fn new(salt: [u8; 16], keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let salt = Uuid::from_bytes(salt);

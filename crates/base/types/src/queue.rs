@@ -4,6 +4,7 @@
 mod settings;
 #[cfg(test)]
 mod tests;
+mod ticket;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 pub use self::settings::{Order, QueueSettings};
+pub use self::ticket::{TICKET_HEADER, TicketHash, TicketSecret};
 pub use crate::ids::QueueId;
 use crate::limits::{
     CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_DELAY_MAX, TOPIC_QUEUE_STARTS_MAX,
