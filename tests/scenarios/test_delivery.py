@@ -99,7 +99,8 @@ def test_a_committed_change_is_published_although_its_relay_has_crashed(cluster)
         sql(f"BEGIN; INSERT INTO policies VALUES ('{policy}'); {outbox}; {end}")
 
     def relay():
-        process = cluster.start(["quipu", "outbox", "run"], QUIPU_POSTGRES=postgresql.url(port), **cluster.service)
+        command = ["quipu", "outbox", "run", "--timeout=10s"]
+        process = cluster.start(command, QUIPU_POSTGRES=postgresql.url(port), **cluster.service)
         until("an empty outbox", lambda: process.assert_running() or not sql("COPY quipu_outbox TO STDOUT"))
         return process
 

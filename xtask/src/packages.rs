@@ -40,10 +40,11 @@ const PACKING: Packages = &[
     ("xz-utils", &["/usr/bin/xz"]),
 ];
 
-/// The packages that the tests need on every machine. They start their own PostgreSQL, so the
-/// service of its package may be disabled.
+/// The packages that the tests need on every machine. They start their own PostgreSQL and
+/// PgBouncer, so the services of those packages may be disabled.
 const TESTING: Packages = &[
     ("curl", &["/usr/bin/curl"]),
+    ("pgbouncer", &["/usr/sbin/pgbouncer"]),
     ("postgresql", &["/usr/lib/postgresql/*/bin/initdb"]),
     ("procps", &["/usr/bin/ps", "/bin/ps"]),
     ("python3-pip", &["/usr/bin/pip3"]),

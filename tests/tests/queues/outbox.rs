@@ -3,6 +3,7 @@
 #[expect(dead_code, reason = "its `main` runs only in the example program")]
 #[path = "../../../examples/rust/billing.rs"]
 mod billing;
+mod pooler;
 mod postgres;
 
 use std::fs;
@@ -12,8 +13,8 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewTopic, Record};
 use quipu_events::{AnyEvent, Bus};
 use quipu_testkit::{
-    Cluster, ClusterOptions, SharedCluster, document, package_dir, quipu_binary, read_all, signal,
-    until,
+    Cluster, ClusterOptions, SharedCluster, document, metrics, package_dir, quipu_binary, read_all,
+    signal, until,
 };
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
@@ -140,6 +141,7 @@ async fn every_committed_row_arrives_despite_a_kill_a_late_commit_and_a_rejected
     postgres.shows(&format!("SELECT count(*) {deleting}"), "1").await?;
     first.0.kill().await?;
     postgres.execute(&format!("SELECT pg_terminate_backend(pid) {deleting}")).await?;
+    postgres.execute("UPDATE quipu_outbox_lease SET expires_at = now()").await?;
 
     let mut second = shop.relay("")?;
     postgres.shows(COUNT, "2").await?;
@@ -255,8 +257,10 @@ async fn relaying_continues_after_a_frozen_relay_and_outages_of_both_servers() -
     frozen.logs("standing by").await?;
     drop(frozen);
 
-    let holder = "SELECT pid::oid FROM pg_locks WHERE locktype = 'advisory'";
-    let backend = shop.postgres.session().await?.query_one(holder, &[]).await?.get(0);
+    let relays = "FROM pg_stat_activity WHERE application_name = 'quipu-outbox'";
+    shop.postgres.shows(&format!("SELECT count(*) {relays}"), "1").await?;
+    let holder = format!("SELECT pid::oid {relays}");
+    let backend = shop.postgres.session().await?.query_one(&holder, &[]).await?.get(0);
     signal::pause(backend)?;
     standby.logs("no response").await?;
     signal::resume(backend)?;
@@ -270,6 +274,44 @@ async fn relaying_continues_after_a_frozen_relay_and_outages_of_both_servers() -
     shop.cluster.start_all()?;
     shop.relays("outage").await?;
     assert_eq!(shop.values(Some("outage")).await?[0], "during");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_relay_reports_its_backlog_its_errors_and_its_readiness() -> Result<()> {
+    if postgres::skips_without_server() {
+        return Ok(());
+    }
+    let shop = Shop::start().await?;
+    let rows = "INSERT INTO quipu_outbox (topic, created_at, error)
+        VALUES ('orders', now() - interval '1 h', 'invalid'), ('missing', now(), NULL)";
+    shop.postgres.execute(rows).await?;
+    let address = quipu_runtime::free_ports(1)?[0];
+    let _relay = shop.relay(&format!("--metrics {address}"))?;
+    let value = |name: &'static str| metrics::at(address, name, &[]);
+
+    until("a failed batch", WAIT, async || {
+        ensure!(value("outbox_publish_errors_total").await? > 0.0);
+        Ok(())
+    })
+    .await?;
+    assert_eq!(value("outbox_active").await?, 1.0);
+    assert_eq!(value("outbox_backlog_rows").await?, 2.0);
+    assert_eq!(value("outbox_rejected_rows").await?, 1.0);
+    assert!(value("outbox_oldest_row_age_seconds").await? >= 3600.0);
+    assert!(metrics::get(address, "/health/ready").await?.contains("200 OK"));
+
+    shop.relays("good").await?;
+    assert_eq!(value("outbox_published_rows_total").await?, 1.0);
+
+    drop(shop.postgres);
+    until("a failed connection", WAIT, async || {
+        ensure!(value("outbox_database_errors_total").await? > 0.0);
+        Ok(())
+    })
+    .await?;
+    assert_eq!(value("outbox_active").await?, 0.0);
+    assert!(metrics::get(address, "/health/ready").await?.contains("reconnecting"));
     Ok(())
 }
 

@@ -64,6 +64,28 @@ const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer
     quipu_client::cluster_view=warn,quipu_client::token=warn,quipu_outbox=info,\
     quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
 
+#[derive(Clone, Copy)]
+pub(crate) enum LogFormat {
+    Plain,
+    Timestamped,
+}
+
+/// Logs to standard error. Only the first call has an effect.
+pub(crate) fn start_log(format: LogFormat) {
+    let filter = EnvFilter::try_from_default_env();
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(SHOWN_WARNINGS)))
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+        .log_internal_errors(false)
+        .with_target(false);
+    // This fails only if the process already has a subscriber, as after an earlier call.
+    let _ = match format {
+        LogFormat::Plain => subscriber.without_time().try_init(),
+        LogFormat::Timestamped => subscriber.try_init(),
+    };
+}
+
 /// Runs the asynchronous part of a subcommand on a small runtime.
 ///
 /// # Errors
@@ -71,16 +93,7 @@ const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer
 pub fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // The client may retry for minutes, so print its warnings in the meantime. A node's canary does
     // not use this subscriber; it writes to the node's log.
-    let filter = EnvFilter::try_from_default_env();
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(SHOWN_WARNINGS)))
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
-        .log_internal_errors(false)
-        .without_time()
-        .with_target(false);
-    // This fails only if the process already has a subscriber, as after an earlier call.
-    let _ = subscriber.try_init();
+    start_log(LogFormat::Plain);
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 pub use quipu_sinks::describe_metrics;
 use quipu_sinks::{CONFIG_BYTES_MAX, Cause, Config, Error, Sinks};
-use tokio::net::TcpListener;
 
 use crate::args::{Global, SinkVerb};
 use crate::exit::Failure;
@@ -22,7 +21,7 @@ pub fn run(global: &Global, SinkVerb::Run { file, metrics }: SinkVerb) -> anyhow
 
     let prometheus = recorder::install()?;
     connect::block_on(Box::pin(async {
-        let listener = listen(metrics).await?;
+        let listener = recorder::listen(metrics).await?;
         let client = context::target(global)?.builder("quipu-sink").connect().await?;
         let sinks = Arc::new(Sinks::new(&client, config)?);
 
@@ -36,16 +35,6 @@ pub fn run(global: &Global, SinkVerb::Run { file, metrics }: SinkVerb) -> anyhow
             never = recorder::upkeep(&prometheus) => match never {},
         }
     }))
-}
-
-async fn listen(address: Option<String>) -> anyhow::Result<Option<TcpListener>> {
-    let Some(address) = address else { return Ok(None) };
-    TcpListener::bind(&address).await.map(Some).map_err(|error| {
-        Failure::usage(format!(
-            "--metrics: cannot listen on {address:?}: {error}; use a free address such as \
-             127.0.0.1:9464"
-        ))
-    })
 }
 
 /// Keeps the exit code of the cause.

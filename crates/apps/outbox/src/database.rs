@@ -4,6 +4,7 @@ use std::error::Error as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures::future::join3;
 use percent_encoding::percent_decode_str;
 use quipu_tls::{ClientFiles, FileError, PostgresTls, Verification};
 use tokio::task::JoinSet;
@@ -16,6 +17,19 @@ use crate::tls::Connector;
 
 pub(crate) type Result<T> = std::result::Result<T, DatabaseError>;
 
+/// Starts each transaction:
+///
+/// - Isolation: at a stricter level, concurrent changes would fail statements.
+/// - `enable_*`: the table grows and shrinks faster than its statistics follow, so the planner must
+///   use the indexes.
+/// - `jit`: compiling takes longer than these short statements run.
+/// - `synchronous_commit`: a commit that is lost in a crash only repeats events.
+/// - `row_security`: a policy must be an error, because it would hide rows or prevent their
+///   deletion.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL enable_seqscan = off; \
+    SET LOCAL enable_bitmapscan = off; SET LOCAL enable_sort = off; SET LOCAL jit = off; \
+    SET LOCAL synchronous_commit = off; SET LOCAL row_security = off";
+
 /// Why the relay cannot use its database.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
@@ -24,9 +38,17 @@ pub enum DatabaseError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
-        "the database has no table quipu_outbox: run the output of `quipu outbox schema` in it"
+        "the database has no table quipu_outbox or no table quipu_outbox_lease: run the output of \
+         `quipu outbox schema` in it"
     )]
     NoTable,
+    #[error(
+        "the pooler is in statement mode, but the relay needs transactions: use a pool in \
+         transaction or session mode, or connect to PostgreSQL directly"
+    )]
+    StatementPooling,
+    #[error("the lease has expired, and another relay has taken over")]
+    LeaseLost,
     #[error("PostgreSQL denies access: {0}")]
     Denied(String),
     #[error("the connection to PostgreSQL failed: {0}")]
@@ -45,6 +67,10 @@ impl From<tokio_postgres::Error> for DatabaseError {
             SqlState::INVALID_PASSWORD
             | SqlState::INVALID_AUTHORIZATION_SPECIFICATION
             | SqlState::INSUFFICIENT_PRIVILEGE => Self::Denied(message),
+            // PgBouncer uses this code for all its errors.
+            SqlState::PROTOCOL_VIOLATION if message.contains("statement pooling") => {
+                Self::StatementPooling
+            }
             _ => Self::Statement(message),
         }
     }
@@ -63,7 +89,8 @@ pub struct Database {
     timeout: Duration,
 }
 
-/// A session. Dropping it closes the socket, even if the server does not respond.
+/// A connection to PostgreSQL or to a pooler. Dropping it closes the socket, even if the server
+/// does not respond.
 pub(crate) struct Connection {
     client: Client,
     pub(crate) timeout: Duration,
@@ -125,16 +152,17 @@ impl Database {
         Ok(Self { config, files, verification, timeout })
     }
 
-    /// Connects with the current certificate files, and executes `settings`.
-    pub(crate) async fn connect(&self, settings: &str) -> Result<Connection> {
+    /// Connects with the current certificate files, and checks that transactions are allowed.
+    pub(crate) async fn connect(&self) -> Result<Connection> {
         let tls = Connector(PostgresTls::load(&self.files, self.verification)?);
         let (client, socket) =
             with_timeout(self.timeout, Box::pin(self.config.connect(tls))).await?;
         let mut driver = JoinSet::new();
         driver.spawn(socket);
 
-        let settings = format!("SET statement_timeout = {}; {settings}", self.timeout.as_millis());
-        with_timeout(self.timeout, client.batch_execute(&settings)).await?;
+        // A pooler in statement mode rejects the first request that leaves a transaction open.
+        with_timeout(self.timeout, client.batch_execute(&begin(self.timeout))).await?;
+        with_timeout(self.timeout, client.batch_execute("COMMIT")).await?;
         Ok(Connection { client, timeout: self.timeout, _driver: driver })
     }
 }
@@ -146,8 +174,31 @@ impl Connection {
         sql: &str,
         values: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Vec<Row>> {
-        with_timeout(self.timeout, self.client.query_typed(sql, values)).await
+        let begin = begin(self.timeout);
+        let transaction = Box::pin(async {
+            // Each request is sent when it is first polled, so in this order. After an error,
+            // `COMMIT` rolls back. Unlike `query`, `query_typed` prepares no named statement.
+            let (begun, rows, committed) = join3(
+                self.client.batch_execute(&begin),
+                self.client.query_typed(sql, values),
+                self.client.batch_execute("COMMIT"),
+            )
+            .await;
+            begun?;
+            let rows = rows?;
+            committed.map(|()| rows)
+        });
+        with_timeout(self.timeout, transaction).await
     }
+}
+
+/// Starts a transaction that PostgreSQL aborts if its statement or the relay stalls.
+fn begin(timeout: Duration) -> String {
+    let timeout_ms = timeout.as_millis();
+    format!(
+        "{BEGIN}; SET LOCAL statement_timeout = {timeout_ms}; \
+         SET LOCAL idle_in_transaction_session_timeout = {timeout_ms}"
+    )
 }
 
 /// Removes a parameter from a URL's query. Returns its last value, or else its environment

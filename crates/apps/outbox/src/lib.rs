@@ -5,10 +5,14 @@
 //! - This is the only crate of the product that uses PostgreSQL.
 //! - Tasks: one that drives the connection to PostgreSQL.
 //! - Invariants: a row is deleted only after its acknowledgement; only the first row of a key is
-//!   published; a row gets an `error` only for its own content; no message contains the URL.
+//!   published; a row gets an `error` only for its own content; no message contains the URL; no
+//!   setting, lock or prepared statement outlasts a transaction, because a pooler may give the
+//!   session to another client.
 //! - Start reading at [`run`].
 
 mod database;
+mod lease;
+mod metrics;
 mod relay;
 mod row;
 mod table;
@@ -17,7 +21,9 @@ mod tls;
 pub use database::{Database, DatabaseError};
 pub use relay::run;
 
-/// The SQL that creates the table, unless it exists.
+pub use self::metrics::describe_metrics;
+
+/// The SQL that creates the tables, unless they exist.
 pub const SCHEMA: &str = include_str!("schema.sql");
 /// The relay's name in PostgreSQL and in the cluster, and the source of events that have none.
 pub const SERVICE: &str = "quipu-outbox";

@@ -5,7 +5,6 @@
 //! a scan of the newest rows, the next row of each key that it has just published, and a *sweep*
 //! that cycles through the older rows, a page at a time. The sweep alone finds every row.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -13,10 +12,14 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use quipu_client::{Client, Producer};
+use quipu_events::ServiceState;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, info, warn};
 
-use crate::database::{Database, Result};
+use crate::database::{Database, DatabaseError, Result};
+use crate::lease::Lease;
+use crate::metrics;
 use crate::row::{self, Outcome, Rejection};
 use crate::table::{Head, PAGE_ROWS, Table};
 
@@ -27,6 +30,8 @@ const POLL: Duration = Duration::from_millis(100);
 const PAUSE: Duration = Duration::from_secs(1);
 /// How often a lasting problem is logged.
 const REMINDER: Duration = Duration::from_secs(30);
+/// How often the backlog is measured.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// The producer's delivery timeout. It bounds how long the batch of an unavailable topic occupies a
 /// part of [`TOTAL_BYTES`]. A slow link must transfer all of those bytes within it, because rows
 /// that time out are published again.
@@ -43,11 +48,14 @@ const TOTAL_BYTES: usize = 32 << 20;
 
 /// Relays rows until `stop` resolves. Dropping the future loses no row.
 ///
+/// `state` is ready while the relay is connected to PostgreSQL, whether it is active or stands by.
+///
 /// # Errors
 /// Only if the first connection fails. Later failures are logged and retried.
 pub async fn run(
     client: &Client,
     database: &Database,
+    state: &watch::Sender<ServiceState>,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let producer = client
@@ -58,28 +66,36 @@ pub async fn run(
         .build()
         .expect("the settings are valid");
 
-    let mut first_table = Some(Table::open(database).await?);
-    let is_stopping = Cell::new(false);
+    metrics::register();
+    let table = Table::open(database).await?;
+    let lease = Lease::new(&table.connection).await?;
+    let status = Status(state);
+
+    let mut first_table = Some(table);
     let mut session = async || {
         let table = match first_table.take() {
             Some(table) => table,
             None => Table::open(database).await?,
         };
-        stand_by(&table, &is_stopping).await?;
-        Relay::new(table, &producer).run(&is_stopping).await
+        stand_by(&table, &lease, status).await?;
+        Relay::new(&table, &lease, &producer).run(status).await?;
+        lease.release(&table.connection).await
     };
 
     let sessions = async {
-        while !is_stopping.get()
+        while !status.is_stopping()
             && let Err(error) = session().await
         {
             warn!("{error}; reconnecting");
+            status.set(ServiceState::Reconnecting);
+            metrics::set(metrics::ACTIVE, 0.0);
+            metrics::add(metrics::DATABASE_ERRORS, 1);
             sleep(PAUSE).await;
         }
     };
     let deadline = async {
         stop.await;
-        is_stopping.set(true);
+        status.set(ServiceState::Stopping);
         sleep(STOP_TIMEOUT).await;
     };
 
@@ -90,28 +106,78 @@ pub async fn run(
     Ok(())
 }
 
-/// Waits for the lock, or for the stop.
-async fn stand_by(table: &Table, is_stopping: &Cell<bool>) -> Result<()> {
+/// Waits for the lease, or for the stop.
+async fn stand_by(table: &Table, lease: &Lease, status: Status<'_>) -> Result<()> {
+    let mut monitor = Monitor::new();
     let mut reminder = Timer::due_now(REMINDER);
-    while !is_stopping.get() {
-        if table.try_lock().await? {
+    while !status.is_stopping() {
+        let is_active = lease.try_acquire(&table.connection).await?;
+        status.set(ServiceState::Ready);
+        if is_active {
+            metrics::set(metrics::ACTIVE, 1.0);
             info!("this relay is active");
             break;
         }
 
-        let has_terminated = table.terminate_silent_holder().await?;
-        if has_terminated {
-            warn!("terminated the session of the active relay, which was silent");
-        } else if reminder.is_due() {
+        monitor.poll(table).await?;
+        if reminder.is_due() {
             reminder.restart();
-            match table.describe_overdue().await? {
-                Some(row) => warn!("standing by for another relay, but {row}"),
-                None => info!("standing by for another relay"),
-            }
+            info!("standing by for another relay");
         }
         sleep(PAUSE).await;
     }
     Ok(())
+}
+
+/// The state that the relay reports. A stop is final.
+#[derive(Clone, Copy)]
+struct Status<'a>(&'a watch::Sender<ServiceState>);
+
+impl Status<'_> {
+    fn is_stopping(self) -> bool {
+        *self.0.borrow() == ServiceState::Stopping
+    }
+
+    fn set(self, state: ServiceState) {
+        if !self.is_stopping() {
+            self.0.send_replace(state);
+        }
+    }
+}
+
+/// Reports the backlog in the metrics, and an overdue row in the log.
+struct Monitor {
+    measurement: Timer,
+    reminder: Timer,
+}
+
+impl Monitor {
+    fn new() -> Self {
+        Self {
+            measurement: Timer::due_now(MEASUREMENT_INTERVAL),
+            reminder: Timer::due_now(REMINDER),
+        }
+    }
+
+    async fn poll(&mut self, table: &Table) -> Result<()> {
+        if !self.measurement.is_due() {
+            return Ok(());
+        }
+
+        let backlog = table.backlog().await?;
+        self.measurement.restart();
+        metrics::set(metrics::BACKLOG, f64::from(backlog.rows));
+        metrics::set(metrics::REJECTED, f64::from(backlog.rejected_rows));
+        metrics::set(metrics::OLDEST_AGE, backlog.oldest_age_seconds);
+
+        if self.reminder.is_due()
+            && let Some(row) = table.describe_overdue().await?
+        {
+            self.reminder.restart();
+            warn!("{row}");
+        }
+        Ok(())
+    }
 }
 
 /// Limits how often something is done.
@@ -150,7 +216,9 @@ struct Failing {
 
 /// The state of the active relay during one session.
 struct Relay<'a> {
-    table: Table,
+    table: &'a Table,
+    lease: &'a Lease,
+    heartbeat: Timer,
     producer: &'a Producer,
     /// The rows that are in flight or next, by number. The sweep finds a forgotten row again.
     heads: BTreeMap<i64, Head>,
@@ -164,9 +232,11 @@ struct Relay<'a> {
 }
 
 impl<'a> Relay<'a> {
-    fn new(table: Table, producer: &'a Producer) -> Self {
+    fn new(table: &'a Table, lease: &'a Lease, producer: &'a Producer) -> Self {
         Self {
             table,
+            lease,
+            heartbeat: Timer::due_now(PAUSE),
             producer,
             heads: BTreeMap::new(),
             newest_scanned: i64::MIN,
@@ -177,22 +247,13 @@ impl<'a> Relay<'a> {
         }
     }
 
-    async fn run(mut self, is_stopping: &Cell<bool>) -> Result<()> {
+    async fn run(mut self, status: Status<'_>) -> Result<()> {
         let mut scan_at = Instant::now();
-        let mut heartbeat = Timer::due_now(PAUSE);
-        let mut reminder = Timer::due_now(REMINDER);
+        let mut monitor = Monitor::new();
 
-        while !is_stopping.get() {
-            if heartbeat.is_due() {
-                heartbeat.restart();
-                // This statement also shows a standby that the relay is alive.
-                if let Some(row) = self.table.describe_overdue().await?
-                    && reminder.is_due()
-                {
-                    reminder.restart();
-                    warn!("{row}");
-                }
-            }
+        while !status.is_stopping() {
+            self.renew_lease().await?;
+            monitor.poll(self.table).await?;
 
             self.forget_stalled();
             if self.heads.len() < PAGE_ROWS && scan_at <= Instant::now() {
@@ -217,6 +278,18 @@ impl<'a> Relay<'a> {
 
         while let Some((topic, outcome)) = self.outcomes.next().await {
             self.settle(topic, outcome).await?;
+        }
+        Ok(())
+    }
+
+    /// Renews the lease if a heartbeat is due. Each batch calls this too, because one pass over
+    /// many topics can outlast the lease.
+    async fn renew_lease(&mut self) -> Result<()> {
+        if self.heartbeat.is_due() {
+            self.heartbeat.restart();
+            if !self.lease.try_acquire(&self.table.connection).await? {
+                return Err(DatabaseError::LeaseLost);
+            }
         }
         Ok(())
     }
@@ -277,6 +350,7 @@ impl<'a> Relay<'a> {
         }
 
         for (topic, (numbers, bytes)) in batches {
+            self.renew_lease().await?;
             let rows = self.table.load(&topic, &numbers).await?;
             let producer = self.producer;
             self.in_flight
@@ -298,6 +372,7 @@ impl<'a> Relay<'a> {
         }
 
         if !outcome.stored.is_empty() {
+            metrics::add(metrics::PUBLISHED, outcome.stored.len());
             // Queue the next row of each key only if a scan has already passed it. If newer rows
             // were queued too, busy keys could keep the relay from ever scanning for other keys.
             for head in self.table.delete(&outcome.stored).await? {
@@ -319,6 +394,7 @@ impl<'a> Relay<'a> {
         }
 
         if let Some(error) = outcome.failure {
+            metrics::add(metrics::PUBLISH_ERRORS, 1);
             let now = Instant::now();
             let mut reminder = self
                 .failing
@@ -335,6 +411,6 @@ impl<'a> Relay<'a> {
                 info!(topic, "publishing again");
             }
         }
-        Ok(())
+        self.renew_lease().await
     }
 }

@@ -9,3 +9,8 @@ CREATE TABLE IF NOT EXISTS quipu_outbox (
     error      text
 );
 CREATE INDEX IF NOT EXISTS quipu_outbox_by_key ON quipu_outbox (topic, key, n) WHERE key IS NOT NULL;
+CREATE TABLE IF NOT EXISTS quipu_outbox_lease (
+    outbox     oid PRIMARY KEY,
+    holder     text NOT NULL,
+    expires_at timestamptz NOT NULL
+);

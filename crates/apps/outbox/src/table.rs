@@ -9,21 +9,8 @@ use crate::row::{Payload, Rejection, Row};
 
 /// The most rows that one scan reads, and that one topic has in flight.
 pub(crate) const PAGE_ROWS: usize = 1_000;
-/// The first half of the advisory lock's key. The second half is the table's OID.
-const LOCK_CLASS: i32 = i32::from_be_bytes(*b"quip");
-/// The settings of a session:
-///
-/// - `enable_*`: the table grows and shrinks faster than its statistics follow, so the planner must
-///   use the indexes.
-/// - `jit`: compiling takes longer than these short statements run.
-/// - `synchronous_commit`: a commit that is lost in a crash only repeats events.
-/// - `row_security`: a policy must be an error, because it would hide rows or prevent their
-///   deletion.
-/// - `default_transaction_isolation`: at a stricter level, concurrent changes would fail
-///   statements.
-const SETTINGS: &str = "SET enable_seqscan = off; SET enable_bitmapscan = off; \
-    SET enable_sort = off; SET jit = off; SET synchronous_commit = off; SET row_security = off; \
-    SET default_transaction_isolation = 'read committed'";
+/// The most rows that are counted for the metrics.
+const COUNTED_ROWS_MAX: usize = 100_000;
 /// Whether the row `o` may be published. It must have no error, and its key no earlier row.
 ///
 /// With `key = o.key`, the planner would drop `key` from the order, and could then walk the primary
@@ -53,16 +40,23 @@ pub(crate) struct Page {
     pub(crate) is_full: bool,
 }
 
-/// A session on the table `quipu_outbox`.
+/// The first [`COUNTED_ROWS_MAX`] rows.
+pub(crate) struct Backlog {
+    pub(crate) rows: i32,
+    pub(crate) rejected_rows: i32,
+    pub(crate) oldest_age_seconds: f64,
+}
+
+/// A connection to the table `quipu_outbox`.
 pub(crate) struct Table {
-    connection: Connection,
+    pub(crate) connection: Connection,
 }
 
 impl Table {
     /// Connects, and checks columns and privileges: a relay that cannot delete would publish the
     /// same rows endlessly.
     pub(crate) async fn open(database: &Database) -> Result<Self> {
-        let table = Self { connection: database.connect(SETTINGS).await? };
+        let table = Self { connection: database.connect().await? };
         table.check_access().await?;
         Ok(table)
     }
@@ -73,29 +67,6 @@ impl Table {
         self.load(any_topic, &[]).await?;
         self.delete(&[]).await?;
         Ok(())
-    }
-
-    /// Tries to become the active relay for the rest of the session. Returns whether it did.
-    pub(crate) async fn try_lock(&self) -> Result<bool> {
-        let sql = "SELECT WHERE pg_try_advisory_lock($1, 'quipu_outbox'::regclass::int)";
-        Ok(!self.connection.query(sql, &[(&LOCK_CLASS, Type::INT4)]).await?.is_empty())
-    }
-
-    /// Terminates the session that holds the lock if it has been silent for the timeout. Unlike
-    /// `idle_session_timeout`, this also covers a relay that froze in the middle of a statement.
-    /// Returns whether there was such a session.
-    pub(crate) async fn terminate_silent_holder(&self) -> Result<bool> {
-        // An `objsubid` of 2 marks an advisory lock whose key is a pair of integers.
-        let sql = "SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
-            WHERE locktype = 'advisory' AND granted AND datname = current_database()
-            AND (classid, objid, objsubid) = ($1::oid, 'quipu_outbox'::regclass::oid, 2)
-            AND state_change < now() - make_interval(secs => $2)";
-        let seconds = self.connection.timeout.as_secs_f64();
-        let sessions = self
-            .connection
-            .query(sql, &[(&LOCK_CLASS, Type::INT4), (&seconds, Type::FLOAT8)])
-            .await?;
-        Ok(!sessions.is_empty())
     }
 
     /// Scans one page of the rows from `first` to `last`.
@@ -112,15 +83,27 @@ impl Table {
         Ok(Page { heads: parse_heads(&rows)?, last, is_full: rows.len() == PAGE_ROWS })
     }
 
-    /// Reads the given rows that are still heads of the topic. It skips a row that an open
-    /// transaction has changed, because deleting that row would block the relay.
+    /// Selects the given rows that are still heads. It skips a row that an open transaction has
+    /// changed, because deleting that row would block the relay.
+    async fn unlocked_heads(&self, numbers: &[i64]) -> Result<Vec<i64>> {
+        let sql = format!(
+            "SELECT ARRAY(SELECT n FROM quipu_outbox o WHERE n = ANY($1) AND {IS_HEAD}
+                FOR UPDATE SKIP LOCKED)"
+        );
+        let rows = self.connection.query(&sql, &[(&numbers, Type::INT8_ARRAY)]).await?;
+        Ok(rows[0].try_get(0)?)
+    }
+
+    /// Reads the given rows that are still unlocked heads of the topic.
     pub(crate) async fn load(&self, topic: &str, numbers: &[i64]) -> Result<Vec<Row>> {
+        // The content is read without row locks. A relay that freezes while it receives a large
+        // response would keep them, because `statement_timeout` does not interrupt a blocked send.
+        let numbers = self.unlocked_heads(numbers).await?;
         let sql = format!(
             "SELECT n, id::text, key, headers::text, to_json(created_at) #>> '{{}}',
                 coalesce(octet_length(payload), 0),
                 CASE WHEN octet_length(payload) <= {BATCH_BYTES_MAX} THEN payload END
-            FROM quipu_outbox o WHERE n = ANY($1) AND topic = $2 AND {IS_HEAD}
-            ORDER BY n FOR UPDATE SKIP LOCKED"
+            FROM quipu_outbox o WHERE n = ANY($1) AND topic = $2 ORDER BY n"
         );
         let rows = self
             .connection
@@ -155,6 +138,21 @@ impl Table {
             .query(sql, &[(&numbers, Type::INT8_ARRAY), (&reasons, Type::TEXT_ARRAY)])
             .await?;
         Ok(())
+    }
+
+    pub(crate) async fn backlog(&self) -> Result<Backlog> {
+        // Subtracting the timestamps themselves would fail for an infinite one.
+        let sql = format!(
+            "SELECT count(*)::int, count(error)::int,
+                greatest(date_part('epoch', now()) - date_part('epoch', min(created_at)), 0)
+            FROM (SELECT error, created_at FROM quipu_outbox ORDER BY n LIMIT {COUNTED_ROWS_MAX}) o"
+        );
+        let rows = self.connection.query(&sql, &[]).await?;
+        Ok(Backlog {
+            rows: rows[0].try_get(0)?,
+            rejected_rows: rows[0].try_get(1)?,
+            oldest_age_seconds: rows[0].try_get(2)?,
+        })
     }
 
     /// Describes the first row if it has waited for more than 30 s.

@@ -31,9 +31,15 @@ pub(super) fn skips_without_server() -> bool {
     is_missing
 }
 
+pub(super) async fn connect(url: &str) -> Result<Client> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
+
 pub(super) struct Postgres {
     pub(super) url: String,
-    port: u16,
+    pub(super) port: u16,
     server: Option<Child>,
     dir: tempfile::TempDir,
 }
@@ -65,7 +71,7 @@ impl Postgres {
         Ok(())
     }
 
-    fn command(&self, script: &str) -> Result<Command> {
+    pub(super) fn command(&self, script: &str) -> Result<Command> {
         let programs = programs().context("run `apt-get install postgresql`")?;
         let mut command = Command::new("/bin/sh");
         command.args(["-ec", script]).current_dir(&self.dir).env_clear();
@@ -96,9 +102,7 @@ impl Postgres {
     }
 
     pub(super) async fn session(&self) -> Result<Client> {
-        let (client, connection) = tokio_postgres::connect(&self.url, NoTls).await?;
-        tokio::spawn(connection);
-        Ok(client)
+        connect(&self.url).await
     }
 
     pub(super) async fn execute(&self, sql: &str) -> Result<()> {

@@ -5,7 +5,7 @@ use clap::Subcommand;
 /// `quipu outbox`.
 #[derive(Debug, Subcommand)]
 pub enum OutboxVerb {
-    /// Prints the SQL that creates the table quipu_outbox.
+    /// Prints the SQL that creates the tables quipu_outbox and quipu_outbox_lease.
     #[command(after_help = "Example:\n  quipu outbox schema | psql shop")]
     Schema,
     /// Publishes and deletes the rows of the table quipu_outbox, until it is stopped.
@@ -17,9 +17,12 @@ pub enum OutboxVerb {
         /// see a command line, so put a password into the variable or into $PGPASSWORD.
         #[arg(long, value_name = "URL", env = "QUIPU_POSTGRES", hide_env_values = true)]
         postgres: String,
-        /// Reconnect if PostgreSQL does not respond for this long, and replace an active relay that
-        /// is silent for this long: 3s to 1h.
+        /// Reconnect if PostgreSQL does not respond for this long, and let a standby take over if
+        /// this relay is silent for this long: 3s to 1h.
         #[arg(long, value_name = "DURATION", default_value = "20s")]
         timeout: String,
+        /// Serve /metrics, /health/live and /health/ready on this address, such as 127.0.0.1:9464.
+        #[arg(long, value_name = "ADDRESS")]
+        metrics: Option<String>,
     },
 }
