@@ -1,5 +1,6 @@
 import asyncio
 import signal
+import threading
 import time
 from functools import partial
 from itertools import islice
@@ -120,7 +121,7 @@ def test_a_record_that_killed_two_processes_keeps_its_lock_until_it_runs_alone(c
 
 
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGINT"])
-def test_a_stop_waits_for_handlers_and_nacks_those_that_hang(cluster, topic, name):
+def test_a_stop_waits_for_handlers_and_defers_those_that_hang(cluster, topic, name):
     publish(topic, 2)
     publish(topic, 3600)
     handler = "lambda it: (print(), time.sleep(it.payload))"
@@ -134,6 +135,39 @@ def test_a_stop_waits_for_handlers_and_nacks_those_that_hang(cluster, topic, nam
         service.child.terminate()
     service.finish()
     assert cluster.figure(topic, "unsettled") + cluster.figure(topic, "locked") == [1, 0]
+
+
+@pytest.mark.parametrize("cause", ["stop", "cancellation", "end of the loop", "stop of a thread"])
+def test_stops_use_no_delivery(cluster, topic, cause):
+    deliveries, released = [], threading.Event()
+    is_thread = cause == "stop of a thread"
+
+    def blocking(event):
+        deliveries.append(event.deliveries)
+        released.wait()
+
+    async def waiting(event):
+        deliveries.append(event.deliveries)
+        await asyncio.Event().wait()
+
+    async def deploy():
+        consumer = EventConsumer("tests", [topic], concurrency=1, stop_timeout=0.1, lock=3, max_deliveries=1)
+        consumer.register_handler("*", blocking if is_thread else waiting)
+        before, running = len(deliveries), asyncio.create_task(consumer.start())
+        await asyncio.to_thread(until, "the handler", lambda: len(deliveries) > before)
+        if cause == "cancellation":
+            running.cancel()
+            await asyncio.wait([running])
+        elif cause != "end of the loop":
+            await consumer.stop()
+
+    publish(topic, {})
+    # The event of a thread waits for the lock time after each stop.
+    stops = 2 if is_thread else 10
+    for _ in range(stops):
+        asyncio.run(deploy())
+    released.set()
+    assert deliveries == [1] * stops
 
 
 def test_an_exit_in_a_coroutine_waits_for_the_other_handlers(cluster, topic):

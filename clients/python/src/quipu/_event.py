@@ -41,7 +41,8 @@ class Lock:
 
     def __init__(self, nodes: Nodes, path: str, delivery: dict[str, Any]) -> None:
         self.nodes, self.path, self.receipt, self.is_held = nodes, path, delivery["receipt"], True
-        self.renewal_interval: float = delivery["lock_ms"] / 3000
+        self.seconds: float = delivery["lock_ms"] / 1000
+        self.renewal_interval = self.seconds / 3
 
     def settle(self, verdict: str, **details: Any) -> None:
         """Sends only the first final verdict, so an event whose dead letter was not stored is never acknowledged."""

@@ -14,7 +14,7 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, wait
+from concurrent.futures import FIRST_COMPLETED, CancelledError, Future, wait
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass
@@ -26,8 +26,14 @@ from ._http import RESPONSE_WAIT, Nodes, QuipuError, duration, in_seconds, log, 
 
 Handler = Callable[[Event], object]
 POLL_WAIT = 10
+# The seconds that a coroutine gets to end after a stop has cancelled it.
+CANCEL_WAIT = 1
 CONCURRENCY_MAX = 200
 PAUSE_MIN, PAUSE_MAX = 0.01, 365 * 24 * 3600
+
+
+class Interrupted(TimeoutError):
+    """The worker stopped before the handler finished."""
 
 
 class Job(ABC):
@@ -39,6 +45,7 @@ class Job(ABC):
         self.name, self.cause, self.lock, self.timeout = name, cause, lock, timeout
         self.error: Future[BaseException | None] = Future()
         self.coroutine: Future[SystemExit | None] | None = None
+        self.coroutine_ended = threading.Event()
 
     @abstractmethod
     def call(self) -> object:
@@ -66,6 +73,11 @@ class Delivery(Job):
     def finish(self, error: BaseException | None) -> None:
         if error is None:
             return self.settle("ack")
+        if isinstance(error, Interrupted):
+            log.warning("%s returns to its queue: %s", self.event, error)
+            # A handler that still runs must not meet the next delivery.
+            has_ended = self.coroutine and self.coroutine_ended.wait(CANCEL_WAIT)
+            return self.settle("defer", pause=duration(0 if has_ended else self.lock.seconds))
         log.warning("delivery %d of %s failed", self.event.deliveries, self.event, exc_info=error)
         self.settle("reject" if isinstance(error, Reject) else "nack", **failure(error))
 
@@ -284,13 +296,19 @@ class Worker:
         while not job.error.done() and not self.aborted.done() and time.monotonic() < deadline:
             wait([job.error, self.aborted], min(renew_if_due(), deadline - time.monotonic()), FIRST_COMPLETED)
         if not job.error.cancel():
-            return job.error.result()
+            error = job.error.result()
+            # An event loop that ends cancels all its tasks, also those of the handlers.
+            if self.is_stopping and isinstance(error, CancelledError):
+                return Interrupted("the handler was cancelled by a stop")
+            return error
         if job.coroutine:
             job.coroutine.cancel()
         # A thread cannot be interrupted, so another one takes its place.
         self.spawn(self.call_handlers)
+        if self.aborted.done():
+            return Interrupted("the handler exceeded stop_timeout")
         limit = f"its timeout of {timeout:g} s" if job.timeout else "handler_timeout"
-        return TimeoutError(f"the handler exceeded {'stop_timeout' if self.aborted.done() else limit}")
+        return TimeoutError(f"the handler exceeded {limit}")
 
     def call_handlers(self) -> None:
         while job := self.jobs.get():
@@ -305,6 +323,8 @@ class Worker:
                 await result
             except SystemExit as error:  # Raised from a task, it would stop the loop and the other handlers.
                 return error
+            finally:
+                job.coroutine_ended.set()
             return None
 
         handled.set(job.cause)

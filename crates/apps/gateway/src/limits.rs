@@ -29,6 +29,8 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the requests in progress may take when the node stops.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that stops tries to defer the locked records that no caller has received.
+pub(crate) const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of records in a request or a response of `/v1`.
 pub(crate) const RECORDS_MAX: usize = 1_000;

@@ -92,7 +92,8 @@ const HANDLERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// - After a handler returns the error of an open breaker, the worker receives nothing until that
 ///   breaker allows calls again.
 /// - If a dead letter cannot be stored, the worker logs an error and continues. The event stays.
-/// - At a stop, an aborted handler counts as a failed attempt.
+/// - At a stop, the event of an aborted handler returns to the queue, and its attempt does not
+///   count. If the handler blocks its thread, the event first waits for the lock time.
 #[derive(Clone, Debug)]
 #[must_use = "call run()"]
 pub struct Worker {
@@ -102,6 +103,7 @@ pub struct Worker {
     handlers_timeout: Duration,
     /// The settings that the application gave, as the keys and values of a queue's settings.
     settings: BTreeMap<String, String>,
+    is_flow: bool,
 }
 
 impl Worker {
@@ -110,7 +112,22 @@ impl Worker {
         let letter_template = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
         let retries = Retries::default();
         let handlers_timeout = HANDLERS_TIMEOUT;
-        Self { builder, retries, letter_template, handlers_timeout, settings: BTreeMap::new() }
+        Self {
+            builder,
+            retries,
+            letter_template,
+            handlers_timeout,
+            settings: BTreeMap::new(),
+            is_flow: false,
+        }
+    }
+
+    /// For `quipu-workflow`, which concludes from a second delivery that an action may have run.
+    ///
+    /// - A delivery counts if a stop interrupts its handler.
+    #[doc(hidden)]
+    pub fn for_flow(self) -> Self {
+        Self { is_flow: true, ..self }
     }
 
     fn with_settings<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
@@ -208,7 +225,7 @@ impl Worker {
         stopping: watch::Sender<bool>,
         on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Self { builder, retries, letter_template, handlers_timeout, settings } = self;
+        let Self { builder, retries, letter_template, handlers_timeout, settings, is_flow } = self;
         let subscription = builder.queue_subscription()?;
         // The setting `order` is accepted, because a group always keeps the order by key.
         let queue_option = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
@@ -240,6 +257,7 @@ impl Worker {
             named_topics,
             stopping,
             processing_timeout,
+            is_flow,
         };
 
         if let Some(queue) = subscription {

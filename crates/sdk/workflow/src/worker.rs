@@ -229,7 +229,10 @@ impl FlowWorker {
                 .queue(flow.queue(&name))
                 .concurrency(concurrency)
                 .processing_timeout(Duration::from_millis(DAY_MS));
-            let worker = Worker::new(queue).types([task_type(&name)]).retries(Retries::unlimited());
+            let worker = Worker::new(queue)
+                .for_flow()
+                .types([task_type(&name)])
+                .retries(Retries::unlimited());
 
             workers.push(async move {
                 loop {

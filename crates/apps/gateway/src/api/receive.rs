@@ -14,10 +14,10 @@ use quipu_types::limits::QUEUE_RECEIVER_BYTES_MAX;
 use quipu_worker::Failure;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{Call, document, json, page, settle, wait_time};
-use crate::limits::{RECEIVE_BYTES_MAX, RECORDS_MAX};
+use crate::limits::{DEFER_TIMEOUT, RECEIVE_BYTES_MAX, RECORDS_MAX};
 use crate::problem::{Problem, Result};
 
 #[derive(Deserialize)]
@@ -103,12 +103,23 @@ impl UnsentLocks {
 impl Drop for UnsentLocks {
     fn drop(&mut self) {
         let deferred = Vec::from_iter(self.receipts.iter().map(|it| it.defer(Duration::ZERO)));
-        if !deferred.is_empty() {
-            let queues = self.call.session.client.queues();
-            // If this fails, the locks expire.
-            let deferring = async move { drop(queues.settle(&deferred).await) };
-            self.call.tasks.spawn("defer", OnExit::Log, Box::pin(deferring));
+        if deferred.is_empty() {
+            return;
         }
+
+        let queues = self.call.session.client.queues();
+        let stopping = self.call.tasks.token();
+        let overdue = async move {
+            stopping.cancelled().await;
+            sleep(DEFER_TIMEOUT).await;
+        };
+        // A node that stops waits for this task. If it fails, the locks expire.
+        self.call.tasks.spawn_graceful("defer", OnExit::Log, async move {
+            tokio::select! {
+                _ = Box::pin(queues.settle(&deferred)) => {}
+                () = overdue => {}
+            }
+        });
     }
 }
 

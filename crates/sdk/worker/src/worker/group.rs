@@ -147,7 +147,13 @@ where
         let has_attempts_left = self.retries.pause(history.failures).is_some();
         let result = if has_attempts_left {
             handle
-                .measure(self.work.call(event, history.failures + 1, &self.letter_template, None))
+                .measure(self.work.call(
+                    event,
+                    history.failures + 1,
+                    &self.letter_template,
+                    None,
+                    std::future::pending(),
+                ))
                 .await
         } else {
             let crashes = history.failures;

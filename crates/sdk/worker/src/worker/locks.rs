@@ -10,9 +10,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use quipu_client::framework::spawn_detached;
 use quipu_client::queue::{Locked, Queues, Receipt, Settlement};
 use quipu_client::{Error, Result, Retry};
 use quipu_types::queue::SettleOutcome;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -128,6 +130,23 @@ impl Locks {
         partition.verdicts.push((settlement, response));
         self.changed.notify_one();
         receiver
+    }
+
+    /// Sends the unsent verdicts of a worker that was dropped, and defers its other records. Their
+    /// handlers may still be running, so the pause is the lock time.
+    pub(super) fn release_in_background(&self) {
+        let partitions = std::mem::take(&mut self.state.lock().partitions);
+        let mut settlements = Vec::new();
+        for Partition { held, verdicts, .. } in partitions.into_values() {
+            settlements.extend(verdicts.into_iter().map(|(settlement, _)| settlement));
+            settlements.extend(held.values().map(|lock| lock.receipt.defer(lock.lock_time)));
+        }
+
+        // Without a runtime, or if the call fails, the locks expire.
+        if !settlements.is_empty() && Handle::try_current().is_ok() {
+            let queues = self.queues.clone();
+            spawn_detached(async move { drop(Box::pin(queues.settle(&settlements)).await) });
+        }
     }
 
     /// Sends verdicts and renewals until the future is dropped.

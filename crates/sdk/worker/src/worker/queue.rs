@@ -227,15 +227,13 @@ where
         let started_at = Instant::now();
         metrics.consumed.increment(1);
 
-        let mut aborting = self.aborting.subscribe();
-        let result = tokio::select! {
-            biased;
-            result = self.work.call(record, *deliveries, dead_letters, Some(receipt)) => result,
-            _ = aborting.wait_for(|is_aborting| *is_aborting) => {
-                let why = "the worker stopped before the handler finished";
-                Err(Nack::retry_after(Duration::ZERO, why).with_error_type("aborted"))
-            }
+        let interruption = async {
+            let mut aborting = self.aborting.subscribe();
+            drop(aborting.wait_for(|is_aborting| *is_aborting).await);
+            locked.lock_time
         };
+        let result =
+            self.work.call(record, *deliveries, dead_letters, Some(receipt), interruption).await;
 
         metrics.seconds.record(started_at.elapsed().as_secs_f64());
         let has_failed = result.as_ref().is_err_and(Nack::is_failure);
@@ -304,6 +302,14 @@ where
             .entry(Arc::clone(topic))
             .or_insert_with(|| Consuming::of_queue(self.work.service(), topic, &self.work.reader))
             .clone()
+    }
+}
+
+impl<H> Drop for QueueWork<H> {
+    fn drop(&mut self) {
+        if !self.work.is_flow {
+            self.locks.release_in_background();
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! The call of a handler, which is the same in a group and on a queue.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::framework::spawn_owned;
+use quipu_client::framework::{Task, spawn_owned};
 use quipu_client::queue::Receipt;
 use quipu_client::{Record, TraceContext};
 use tokio::sync::{Notify, watch};
@@ -20,6 +21,8 @@ use crate::metrics::{self, RedriveOutcome};
 pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an aborted handler task may take to exit. A task that blocks its thread does not exit.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same at a stop. It is short, because the verdict must follow within [`SHUTDOWN_TIMEOUT`].
+const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Minimum pause between attempts, regardless of what the handler requests, to prevent a busy loop.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Maximum pause between attempts, one year. A longer one might overflow an instant.
@@ -36,6 +39,8 @@ pub(super) struct Work<H> {
     /// Set when no further events may be started.
     pub(super) stopping: watch::Sender<bool>,
     pub(super) processing_timeout: Duration,
+    /// See [`super::Worker::for_flow`].
+    pub(super) is_flow: bool,
 }
 
 impl<H, F> Work<H>
@@ -49,12 +54,16 @@ where
 
     /// Makes one attempt. `Ok` means that the event can be acknowledged: its handler succeeded, or
     /// stored its dead letter. Dropping the future aborts the handler.
+    ///
+    /// `interruption` resolves when a stop ends the attempt, to the pause that the event needs if
+    /// its handler keeps running.
     pub(super) async fn call(
         &self,
         event: &Record,
         number: u32,
         letter_template: &Arc<str>,
         receipt: Option<&Receipt>,
+        interruption: impl Future<Output = Duration>,
     ) -> Result<(), Nack> {
         let call = Arc::new(Call {
             progress: Notify::new(),
@@ -65,7 +74,7 @@ where
             explicit_letter: None.into(),
         });
         let attempt = Attempt::of_worker(event.clone(), number, Arc::clone(&call));
-        let result = self.run_handler(attempt, &call.progress).await;
+        let result = self.run_handler(attempt, &call.progress, interruption).await;
 
         match call.explicit_letter.lock().clone() {
             None => {
@@ -85,15 +94,22 @@ where
     }
 
     /// Calls the handler in a task of its own.
-    async fn run_handler(&self, attempt: Attempt, progress: &Notify) -> Result<(), Nack> {
+    async fn run_handler(
+        &self,
+        attempt: Attempt,
+        progress: &Notify,
+        interruption: impl Future<Output = Duration>,
+    ) -> Result<(), Nack> {
         let handler = Arc::clone(&self.handler);
         let context = TraceContext::of_headers(&attempt.headers);
         let handling = context.scope(async move { handler(attempt).await });
         let mut task = spawn_owned(handling.in_current_span());
 
+        let mut interruption = pin!(interruption);
         let mut exit = loop {
             tokio::select! {
                 biased;
+                pause = &mut interruption => return self.interrupt(task, pause).await,
                 () = progress.notified() => {}
                 exit = timeout(self.processing_timeout, task.result()) => break exit,
             }
@@ -115,6 +131,27 @@ where
                 Err(_aborted) => Err(timeout_message.into()),
             },
         }
+    }
+
+    /// Aborts a handler because of a stop. The event waits for `pause` if the handler does not exit.
+    async fn interrupt(
+        &self,
+        mut task: Task<Result<(), Nack>>,
+        pause: Duration,
+    ) -> Result<(), Nack> {
+        task.abort();
+        let pause = match timeout(INTERRUPT_TIMEOUT, task.result()).await {
+            Ok(Ok(handler_result)) => return handler_result,
+            Ok(Err(_aborted)) => Duration::ZERO,
+            Err(_elapsed) => pause,
+        };
+
+        let why = "the worker stopped before the handler finished";
+        if self.is_flow {
+            return Err(Nack::retry_after(pause, why).with_error_type("aborted"));
+        }
+        tracing::warn!(queue = %self.reader, "{why}; its event returns to the queue");
+        Err(Nack::defer(pause, why))
     }
 
     /// Counts the outcome of an event that was redriven from a dead letter.

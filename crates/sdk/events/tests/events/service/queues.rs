@@ -126,7 +126,7 @@ async fn receives_and_verdicts_are_combined() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_nacks_aborted_events_and_defers_one_that_waits_to_be_alone() -> Result<()> {
+async fn a_stop_defers_aborted_events_and_one_that_waits_to_be_alone() -> Result<()> {
     let bus = bus().await;
     let queues = bus.client().queues();
     queues.declare(NewQueue::new("cases", QUEUE).set("lock", "2s")).await?;
@@ -144,7 +144,55 @@ async fn a_stop_nacks_aborted_events_and_defers_one_that_waits_to_be_alone() -> 
     assert_eq!(scores(&bus).await, [1], "only the handler of 15 s has finished");
     let left = described(&bus).await.partitions.remove(0);
     let counts: Vec<_> = left.oldest.iter().map(|it| (it.offset, it.deliveries)).collect();
-    assert_eq!((left.locked, counts), (0, vec![(0, 2), (2, 1)]));
+    assert_eq!((left.locked, counts), (0, vec![(0, 2), (2, 0)]));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_stops_use_no_delivery() -> Result<()> {
+    #[derive(Clone, Copy, Debug)]
+    enum Stop {
+        Service,
+        DroppedService,
+        Worker,
+        DroppedWorker,
+    }
+
+    for stop in [Stop::Service, Stop::DroppedService, Stop::Worker, Stop::DroppedWorker] {
+        let bus = bus().await;
+        let queue = NewQueue::new("cases", QUEUE).set("lock", "2s").set("max-deliveries", "1");
+        bus.client().queues().declare(queue).await?;
+        publish(&bus, [100]).await?;
+
+        for _ in 0..10 {
+            let service = service(&bus).grace(SECOND).on(slow);
+            let worker = Worker::new(bus.client().subscribe(["cases"]).queue(QUEUE));
+            let in_progress = async {
+                sleep(5 * SECOND).await;
+                assert_eq!(described(&bus).await.sum(|it| it.locked), 1, "{stop:?}");
+            };
+            match stop {
+                Stop::Service => {
+                    let running = started(service).await?;
+                    in_progress.await;
+                    running.stop().await?;
+                }
+                Stop::DroppedService => {
+                    let _running = started(service).await?;
+                    in_progress.await;
+                }
+                Stop::Worker => Box::pin(worker.run_until(|_| pending(), in_progress)).await?,
+                Stop::DroppedWorker => tokio::select! {
+                    result = Box::pin(worker.run_until(|_| pending(), pending::<()>())) => result?,
+                    () = in_progress => {}
+                },
+            }
+            sleep(SECOND).await;
+        }
+
+        let left = described(&bus).await.partitions.remove(0);
+        assert_eq!((left.locked, left.oldest[0].deliveries), (0, 0), "{stop:?}");
+    }
     Ok(())
 }
 
