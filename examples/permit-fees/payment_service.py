@@ -3,7 +3,7 @@
 from quipu import run, subscribe
 
 
-@subscribe("FeeUpdated")
+@subscribe("FeeUpdated", order="key")
 def on_fee_updated(event):
     print(f"Charging ${event['amount']} from now on.")  # Returning acknowledges the event.
 

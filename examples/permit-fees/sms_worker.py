@@ -3,7 +3,7 @@
 from quipu import ack, run, subscribe
 
 
-@subscribe("FeeUpdated")
+@subscribe("FeeUpdated", order="key")
 def on_fee_updated(event):
     print(f"Permit fee is now ${event.payload['amount']}.")
     ack(event)

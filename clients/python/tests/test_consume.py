@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 from node import WAIT, until
-from quipu import Defer, EventConsumer, Reject, get_dlq_handler, publish, stream
+from quipu import Defer, EventConsumer, QuipuError, Reject, get_dlq_handler, publish, stream
 from quipu._http import nodes, route
 
 
@@ -45,7 +45,7 @@ def test_the_result_of_a_handler_decides_the_verdict(cluster, topic):
         publish(topic, name, event_type="Job", key=1)
     publish(topic, "skipped", event_type="Other", key=1)
     publish(topic, "untyped", key=1)
-    consume(cluster, [topic], partial(Handler(), seen := []), "Job", max_deliveries=2, handler_timeout=2)
+    consume(cluster, [topic], partial(Handler(), seen := []), "Job", order="key", max_deliveries=2, handler_timeout=2)
     assert " ".join(seen) == "defer1 defer1 retry1 retry2 fail1 fail2 reject1 hang1 hang2"
     expected = [('"fail"', "OSError", "2"), ('"reject"', "Reject", "1"), ('"untyped"', "Reject", "1")]
     assert cluster.dead_letters(topic, "error-type", "attempts") == expected
@@ -53,11 +53,30 @@ def test_the_result_of_a_handler_decides_the_verdict(cluster, topic):
     assert [it[1] is None for it in cluster.dead_letters(topic, "first-failed-at")] == [True, False, False]
 
 
+def test_a_consumer_declares_only_what_it_was_given_and_no_deleted_queue(cluster, topic, caplog):
+    publish(topic, "old")
+    seen = []
+    consume(cluster, [topic], seen.append, start="latest")
+    assert (seen, cluster.figure(topic, "settings")[0]["order"]) == ([], "none")
+
+    publish(topic, "new")
+    consume(cluster, [topic], seen.append, start="earliest", lock=5)
+    assert [it.payload for it in seen] == ["new"]
+    assert f"quipu queue set tests --topic {topic} --lock 5s" in caplog.text
+
+    cluster.quipu("queue", "delete", "tests", f"--topic={topic}", "--yes")
+    consumer = EventConsumer("tests", [topic])
+    consumer.register_handler("*", seen.append)
+    with pytest.raises(QuipuError) as raised:
+        asyncio.run(asyncio.wait_for(consumer.start(), WAIT))
+    assert raised.value.code == "QUEUE_DELETED"
+
+
 def test_records_that_are_not_json_reach_the_handler(cluster, topic):
     for value in (b"text", b"\xff", b"\0\0\0\x09\x09\xff"):
         nodes().send("POST", route(topic, "events"), params={"create": "true", "key": "a"}, content=value)
     seen = []
-    consume(cluster, [topic], lambda event: seen.append(event.payload), max_deliveries=1)
+    consume(cluster, [topic], lambda event: seen.append(event.payload), order="key", max_deliveries=1)
     assert seen == ["text", b"\xff"]
     assert cluster.dead_letters(topic, "error-type") == [({"hex": "0000000909ff"}, "UndecodableError")]
 

@@ -193,7 +193,8 @@ paths:
       summary: Create a queue if it is missing
       description: >-
         An existing queue keeps its settings and its position, but another `order` or other `types` are a
-        conflict. The default of `from` is `start`. Needs `join` on the queue, and `subscribe` on the topic.
+        conflict, and so is a queue that was deleted. The default of `from` is `start`.
+        Needs `join` on the queue, and `subscribe` on the topic.
       parameters:
         - $ref: "#/components/parameters/topic"
         - $ref: "#/components/parameters/queue"
@@ -678,6 +679,7 @@ components:
         queue: { type: string }
         topic: { type: string }
         settings: { $ref: "#/components/schemas/QueueSettings" }
+        warnings: { type: array, items: { type: string }, description: "In a response to PUT: each given setting that the existing queue does not have." }
         unsettled: { type: integer }
     Wait: { type: string, default: 0s, description: "How long to wait for a record, at most `30s`." }
     Receive:

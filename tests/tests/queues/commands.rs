@@ -93,7 +93,10 @@ async fn a_queue_is_created_explained_reset_and_deleted() -> Result<()> {
     bench.run("sub $T.other --queue $Q --until end", 0, "created queue").await?;
     bench.run("queue delete $Q --yes", 2, "choose one with --topic").await?;
     bench.run("queue delete $Q --topic $T --yes", 0, "").await?;
-    bench.becomes(json!({"topic": bench.named("$T.other")})).await.map(drop)
+    bench.becomes(json!({"topic": bench.named("$T.other")})).await?;
+    bench.run("sub $T --queue $Q --from end --until end", 6, "was deleted").await?;
+    bench.run("queue create $Q --topic $T", 6, "--from end").await?;
+    bench.run("queue create $Q --topic $T --from end", 0, "30s").await.map(drop)
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ import atexit
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any, Literal, TypedDict, TypeVar, Unpack
 
@@ -24,17 +24,18 @@ subscriptions: list[Subscription] = []
 class Settings(TypedDict, total=False):
     """The settings of a new queue, with times in seconds. `quipu queue set` changes an existing one."""
 
+    start: Literal["earliest", "latest"] | int | datetime  # The first event. The default is the earliest.
     lock: float | timedelta
     max_deliveries: int | Literal["unlimited"]
     first_pause: float | timedelta
     longest_pause: float | timedelta
-    order: Literal["key", "none"]
+    order: Literal["key", "none"]  # Without "key", events of one key can run concurrently and in any order.
     types: list[str]  # Compared with the header `ce_type`, never with a field of the payload.
     dead_letters: str
 
 
 def declaration(settings: Settings) -> dict[str, Any]:
-    given: dict[str, Any] = {"order": "key", **settings}
+    given: dict[str, Any] = {**settings}
     times = ("lock", "first_pause", "longest_pause")
     return {name.replace("_", "-"): duration(it) if name in times else it for name, it in given.items()}
 
@@ -49,6 +50,8 @@ class EventConsumer(Stoppable):
 
     A handler that returns acknowledges its event. One that raises gets it again after a pause, until
     it becomes a dead letter. A handler that is not asynchronous runs in a thread.
+
+    Events have no order, unless the queue is created with `order="key"`.
 
     Args:
         topics: Their names. For a store, pass its `EventStore`, so that a missing one is created as a store.

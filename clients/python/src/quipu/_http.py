@@ -185,6 +185,12 @@ def position(at: date) -> str:
     return "@" + (at if isinstance(at, datetime) else datetime(at.year, at.month, at.day)).astimezone(UTC).isoformat()
 
 
+def start_point(start: str | int | datetime) -> str:
+    """The value of the parameter `from`."""
+    point = position(start) if isinstance(start, datetime) else str(start)
+    return {"earliest": "start", "latest": "end"}.get(point, point)
+
+
 def in_seconds(span: float | timedelta) -> float:
     return span.total_seconds() if isinstance(span, timedelta) else span
 

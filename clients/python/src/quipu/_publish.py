@@ -110,7 +110,7 @@ def publish(
 
     Args:
         event: Instead of `payload`: an object whose fields `id` and `type` are those of the event.
-        tenant_id: Also the default `key`. Events with the same key keep their order.
+        tenant_id: Also the default `key`. A queue with `order="key"` keeps the order of each key.
         after: Queues deliver the event after this many seconds.
         at: Queues deliver the event at this time.
         handled_by: Waits up to `wait` seconds until this queue has settled the event. If the wait fails,

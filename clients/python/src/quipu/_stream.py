@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Literal
 
 from ._event import Event
-from ._http import RESPONSE_WAIT, QuipuError, log, nodes, position, route
+from ._http import RESPONSE_WAIT, QuipuError, log, nodes, route, start_point
 
 # A node sends a comment after this many seconds of silence.
 KEEP_ALIVE = 15
@@ -19,8 +19,7 @@ def stream(topic: str, offset: Literal["earliest", "latest"] | int | datetime = 
     It stores no position, and waits for a topic that does not exist yet. After a node fails, it
     continues at the next event. It raises `QuipuError` if events are deleted before it has read them.
     """
-    start = position(offset) if isinstance(offset, datetime) else str(offset)
-    parameters, pause = {"from": {"earliest": "start", "latest": "end"}.get(start, start)}, 0.1
+    parameters, pause = {"from": start_point(offset)}, 0.1
     while True:
         try:
             with nodes().open("GET", route(topic, "events"), KEEP_ALIVE + RESPONSE_WAIT, params=parameters) as response:

@@ -22,7 +22,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from ._event import Cause, Defer, Event, Lock, Reject, failure, handled
-from ._http import RESPONSE_WAIT, Nodes, QuipuError, duration, in_seconds, log, nodes, route
+from ._http import RESPONSE_WAIT, Nodes, QuipuError, duration, in_seconds, log, nodes, route, start_point
 
 Handler = Callable[[Event], object]
 POLL_WAIT = 10
@@ -123,11 +123,18 @@ class Subscription(Source):
     def __str__(self) -> str:
         return f"queue {self.queue} of {self.topic}"
 
+    def declare(self, nodes: Nodes) -> None:
+        settings = dict(self.settings)
+        parameters = {"create": "true"} | ({"store": "true"} if self.is_store else {})
+        if "start" in settings:
+            parameters["from"] = start_point(settings.pop("start"))
+        for warning in nodes.send("PUT", self.path, params=parameters, json=settings)["warnings"]:
+            log.warning("%s: %s", self, warning)
+        self.is_declared = True
+
     def wait(self, nodes: Nodes) -> bool:
         if not self.is_declared:
-            parameters = {"create": "true"} | ({"store": "true"} if self.is_store else {})
-            nodes.send("PUT", self.path, params=parameters, json=self.settings)
-            self.is_declared = True
+            self.declare(nodes)
         return bool(self.poll(nodes, "wait", POLL_WAIT)["is_ready"])
 
     def receive(self, nodes: Nodes, count: int) -> list[Job]:

@@ -8,7 +8,6 @@ use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
-use quipu_types::queue::QueueSettings;
 
 use crate::args::{Format, Global, QueueName, QueueVerb};
 use crate::confirm::{confirm, confirm_or_warn, warn_of};
@@ -32,7 +31,8 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 if !types.is_empty() {
                     settings.insert("types".to_owned(), types.join(","));
                 }
-                let new = NewQueue { topic, name, settings, start: start_point::start(&from)? };
+                let start = start_point::start(from.as_deref().unwrap_or("start"))?;
+                let new = NewQueue { topic, name, settings, start, may_recreate: from.is_some() };
                 create(global, queues, new, dry_run).await
             }
             QueueVerb::Set { queue, settings, dry_run } => {
@@ -140,15 +140,12 @@ async fn create(
     new: NewQueue,
     is_dry_run: bool,
 ) -> anyhow::Result<()> {
-    let given = new.settings.clone();
     let declared = queues.validate_only(is_dry_run).declare(new).await?;
-    let Queue { name, topic, settings, .. } = &declared.queue;
+    let Queue { name, topic, .. } = &declared.queue;
     if !declared.is_new {
         let exists = format!("queue {name} of {topic} already exists");
-        let present = QueueSettings::parse(settings)?;
-        let differs = format!("{exists} with other settings: change them with `quipu queue set`");
-        let is_same = present.altered(topic, name, &given)? == present;
-        ensure!(is_same, Failure::with_code(CONFLICT, differs));
+        let differs = format!("{exists} with other settings: {}", declared.warnings.join("; "));
+        ensure!(declared.warnings.is_empty(), Failure::with_code(CONFLICT, differs));
         output::note(&format!("{exists}, and keeps its position"));
     }
 

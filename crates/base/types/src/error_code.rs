@@ -140,6 +140,7 @@ error_codes! {
     InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is too long, no queue would obey it, or the record to cancel has no due \
          time.";
     InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed; pass it as it was received.";
+    QueueDeleted = 1915, "QUEUE_DELETED", "The queue was deleted, and a service does not create it again; use `quipu queue create --from`.";
     InvalidStream = 1921, "INVALID_STREAM", "The name of the stream is empty or too long, or the stream is in another partition.";
     InvalidAppend = 1922, "INVALID_APPEND", "The append has no events or too many, or an event has a reserved header or no id of its own.";
     StreamConflict = 1923, "STREAM_CONFLICT", "The stream is not at the expected revision; the error has the actual one, and nothing was \

@@ -149,6 +149,8 @@ pub const REPLICA_ID_FIRST: u64 = 1 << 32;
 
 /// Maximum number of queues per topic. Each queue keeps state in every partition of the topic.
 pub const TOPIC_QUEUES_MAX: usize = 100;
+/// Number of deleted queues whose names a topic keeps. They are part of its metadata record.
+pub const TOPIC_DELETED_QUEUES_MAX: usize = 100;
 /// Maximum number of queues per cluster. Every node holds their settings in memory.
 pub const CLUSTER_QUEUES_MAX: usize = 20_000;
 /// Maximum number of start offsets in all queues of a topic. They are part of its metadata record.

@@ -16,8 +16,8 @@ pub use self::settings::{Order, QueueSettings};
 pub use self::ticket::{TICKET_HEADER, TicketHash, TicketSecret};
 pub use crate::ids::QueueId;
 use crate::limits::{
-    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_DELAY_MAX, TOPIC_QUEUE_STARTS_MAX,
-    TOPIC_QUEUES_MAX,
+    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_DELAY_MAX, TOPIC_DELETED_QUEUES_MAX,
+    TOPIC_QUEUE_STARTS_MAX, TOPIC_QUEUES_MAX,
 };
 use crate::{Offset, OperationError, PartitionIndex};
 
@@ -139,12 +139,19 @@ impl QueueRecord {
 pub enum QueueChange {
     /// Creates the queue, unless it exists. An existing queue keeps its id, so the caller has
     /// created the queue if it has this `id` afterwards.
-    Declare { id: QueueId, settings: BTreeMap<String, String>, starts: Vec<(u32, u64)> },
+    Declare {
+        id: QueueId,
+        settings: BTreeMap<String, String>,
+        starts: Vec<(u32, u64)>,
+        /// Whether to create the queue even if it was deleted.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        may_recreate: bool,
+    },
     /// Changes the given settings.
     Alter { settings: BTreeMap<String, String> },
     /// Replaces the id and the start offsets.
     Reset { id: QueueId, starts: Vec<(u32, u64)> },
-    /// Removes the queue.
+    /// Removes the queue, and keeps its name, so that a restarted service does not create it again.
     Delete,
 }
 
@@ -157,14 +164,16 @@ pub struct QueueTopic<'a> {
 }
 
 impl QueueChange {
-    /// Applies the change to the queue `name` among the `queues` of `topic`.
+    /// Applies the change to the queue `name` among the `queues` of `topic`. `deleted` has the
+    /// names of its deleted queues, oldest first.
     ///
     /// # Errors
-    /// The rule that the change violates. `queues` is then unchanged.
+    /// The rule that the change violates. Nothing has then changed.
     pub fn apply(
         &self,
         topic: QueueTopic<'_>,
         queues: &mut Queues,
+        deleted: &mut Vec<String>,
         name: &str,
     ) -> Result<(), QueueError> {
         check_name(name)?;
@@ -176,7 +185,7 @@ impl QueueChange {
                 old.settings.altered(topic.name, name, settings)?;
                 return Ok(());
             }
-            (Self::Declare { id, settings, starts }, None) => {
+            (Self::Declare { id, settings, starts, may_recreate }, None) => {
                 let settings = QueueSettings::parse(settings)?;
                 settings.dead_letter_topic(topic.name)?;
                 if topic.is_compacted {
@@ -186,6 +195,12 @@ impl QueueChange {
                     return Err(QueueError::TooMany { topic: topic.name.to_owned() });
                 }
                 let starts = checked_starts(topic, queues, name, starts)?;
+                if !may_recreate && deleted.iter().any(|it| it == name) {
+                    let topic = topic.name.to_owned();
+                    return Err(QueueError::Deleted { topic, queue: name.to_owned() });
+                }
+
+                deleted.retain(|it| it != name);
                 QueueRecord { id: *id, settings, starts }
             }
             (_, None) => return Err(QueueError::unknown(topic.name, name)),
@@ -199,6 +214,10 @@ impl QueueChange {
             }
             (Self::Delete, Some(_)) => {
                 queues.remove(name);
+                deleted.push(name.to_owned());
+                if deleted.len() > TOPIC_DELETED_QUEUES_MAX {
+                    deleted.remove(0);
+                }
                 return Ok(());
             }
         };
@@ -250,12 +269,18 @@ pub enum QueueError {
     #[error("topic {topic} has no queue {queue:?}; `quipu queue list` shows the queues")]
     #[op(UnknownQueue, topic, queue)]
     Unknown { topic: String, queue: String },
+    #[error(
+        "queue {queue:?} of topic {topic} was deleted: to create it again, run `quipu queue create \
+         {queue} --topic {topic} --from end` with its settings; `--from start` repeats all records"
+    )]
+    #[op(QueueDeleted, topic, queue)]
+    Deleted { topic: String, queue: String },
     #[error("queue {queue:?} of topic {topic} was reset or recreated, which ended its locks")]
     #[op(UnknownQueue, topic, queue)]
     Replaced { topic: String, queue: String },
     #[error(
         "queue {queue:?} of topic {topic} has {key} {actual:?}, which cannot change to {wanted:?}: \
-         use another name, or delete the queue"
+         omit the setting, or use another name"
     )]
     #[op(QueueConflict, topic, queue, key, actual, wanted)]
     Fixed { topic: String, queue: String, key: String, actual: String, wanted: String },

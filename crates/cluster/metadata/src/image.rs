@@ -276,6 +276,9 @@ pub struct TopicRecord {
     /// The queues, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub queues: Queues,
+    /// The names of the last deleted queues, oldest first. A service does not create them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_queues: Vec<String>,
     /// Set until the topic's restore has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restoring: Option<Arc<Restoring>>,
@@ -633,6 +636,7 @@ pub(crate) mod tests {
             arrived: BTreeMap::new(),
             approval: None,
             queues: BTreeMap::new(),
+            deleted_queues: Vec::new(),
         })
     }
 

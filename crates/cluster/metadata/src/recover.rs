@@ -198,6 +198,7 @@ mod tests {
             arrived: [(first, MoveId::new(3)), (second, MoveId::new(4))].into(),
             approval: None,
             queues: BTreeMap::new(),
+            deleted_queues: Vec::new(),
         }));
         let cluster = ClusterId::from_bytes([2; 16]);
         let holders = [(shard(1), (replica(13), node(3)))].into();

@@ -497,6 +497,7 @@ fn create_topic(
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
         queues: BTreeMap::new(),
+        deleted_queues: Vec::new(),
     };
     state.image.insert_topic(Arc::new(topic.clone()));
     state.image.version = version;

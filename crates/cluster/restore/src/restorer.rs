@@ -320,6 +320,7 @@ impl Restorer {
                 check_name(&name, rule).await?;
             }
             record.queues.clear();
+            record.deleted_queues.clear();
         }
 
         let source = record.id;

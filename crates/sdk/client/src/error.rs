@@ -318,6 +318,7 @@ impl Error {
                 ErrorCode::TopicExists
                     | ErrorCode::GroupNotEmpty
                     | ErrorCode::QueueConflict
+                    | ErrorCode::QueueDeleted
                     | ErrorCode::StreamConflict
                     | ErrorCode::EventIdInUse
                     | ErrorCode::InstanceExists

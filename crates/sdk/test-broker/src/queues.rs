@@ -21,10 +21,14 @@ pub(crate) fn declare(
     request: v1::DeclareQueueRequest,
 ) -> Result<v1::DeclareQueueResponse> {
     let (id, starts) = new_start(state, &request.topic, request.start_offsets)?;
-    let declare = QueueChange::Declare { id, settings: request.settings, starts };
+    let declare = QueueChange::Declare {
+        id,
+        settings: request.settings.clone(),
+        starts,
+        may_recreate: request.may_recreate,
+    };
     let queue = change(state, &request.topic, &request.name, &declare, request.validate_only)?;
-    let is_new = queue.as_ref().is_some_and(|queue| queue.queue_id == id.get());
-    Ok(v1::DeclareQueueResponse { queue, is_new, error: None })
+    Ok(v1::DeclareQueueResponse::new(queue, id, &request.settings))
 }
 
 pub(crate) fn alter(
@@ -84,11 +88,18 @@ fn change(
     let is_compacted = topic.config.requires_keys;
 
     let mut queues = topic.queues.clone();
-    change.apply(QueueTopic { name: topic_name, partitions, is_compacted }, &mut queues, name)?;
+    let mut deleted = topic.deleted_queues.clone();
+    change.apply(
+        QueueTopic { name: topic_name, partitions, is_compacted },
+        &mut queues,
+        &mut deleted,
+        name,
+    )?;
 
     let changed_queue = queues.get(name).map(|queue| definition(NamedQueue { topic, name, queue }));
     if !validate_only {
         topic.queues = queues;
+        topic.deleted_queues = deleted;
     }
     Ok(changed_queue)
 }

@@ -37,6 +37,7 @@ pub(crate) struct Topic {
     pub(crate) config: Config,
     pub(crate) partitions: Vec<Partition>,
     pub(crate) queues: Queues,
+    pub(crate) deleted_queues: Vec<String>,
     /// The number of partitions that the topic was created with.
     partitions_first: u32,
 }
@@ -158,7 +159,15 @@ impl Topics {
         let id = TopicId::from_bytes(u128::from(self.version + 1).to_be_bytes());
         let partitions = (0..partitions_first).map(|_| Partition::default()).collect();
         let queues = Queues::new();
-        let topic = Topic { id, name: name.clone(), config, partitions, queues, partitions_first };
+        let topic = Topic {
+            id,
+            name: name.clone(),
+            config,
+            partitions,
+            queues,
+            deleted_queues: Vec::new(),
+            partitions_first,
+        };
         let response = v1::CreateTopicResponse { topic: Some(topic.description()), error: None };
 
         if !request.validate_only {

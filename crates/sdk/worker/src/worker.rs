@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::queue::NewQueue;
 use quipu_client::{ConsumerBuilder, ConsumerState, Error, IntoName, Result, stop_signal};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use tokio::sync::watch;
@@ -125,19 +126,21 @@ impl Worker {
     /// For `quipu-workflow`, which concludes from a second delivery that an action may have run.
     ///
     /// - A delivery counts if a stop interrupts its handler.
+    /// - A deleted queue is created again, because a flow skips the tasks that it has finished.
     #[doc(hidden)]
     pub fn for_flow(self) -> Self {
         Self { is_flow: true, ..self }
     }
 
-    fn with_settings<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
-        self.settings.extend(settings.map(|(key, value)| (key.to_owned(), value)));
+    fn with_settings(mut self, settings: impl IntoIterator<Item = (&'static str, String)>) -> Self {
+        self.settings.extend(settings.into_iter().map(|(key, value)| (key.to_owned(), value)));
         self
     }
 
     /// Sets the number of attempts per event and the pauses between them. See [`Retries`] for the
     /// defaults.
-    pub fn retries(self, retries: Retries) -> Self {
+    pub fn retries(mut self, retries: Retries) -> Self {
+        self.settings.retain(|key, _| !matches!(key.as_str(), "first-pause" | "longest-pause"));
         Self { retries, ..self }.with_settings(retries.settings())
     }
 
@@ -203,7 +206,8 @@ impl Worker {
     /// The same as for [`ConsumerBuilder::join`] and the items of a [`quipu_client::Consumer`], and
     /// any error that makes it impossible to store a dead letter. The next member handles the
     /// unprocessed events again. On a queue: it cannot be declared or read, for example
-    /// `UNKNOWN_QUEUE` after its deletion. A reset does not stop the worker.
+    /// `UNKNOWN_QUEUE` after its deletion, and `QUEUE_DELETED` at the next start.
+    /// A reset does not stop the worker.
     pub async fn run_until<F, T>(
         self,
         handler: impl Fn(Attempt) -> F + Send + Sync + 'static,
@@ -262,7 +266,17 @@ impl Worker {
 
         if let Some(queue) = subscription {
             for topic in builder.topics() {
-                Box::pin(queue::declare(&client, topic, &queue, &settings)).await?;
+                let new = NewQueue {
+                    topic: topic.clone(),
+                    name: queue.name.to_string(),
+                    settings: settings.clone(),
+                    start: queue.start,
+                    may_recreate: is_flow,
+                };
+                let declared = Box::pin(client.queues().declare(new)).await?;
+                for warning in declared.warnings {
+                    tracing::warn!(%topic, queue = %queue.name, "{warning}");
+                }
             }
             let work =
                 QueueWork::new(new_work(queue.name, queue.processing_timeout), queue.concurrency);

@@ -230,7 +230,7 @@ impl Flow {
     }
 
     fn new_queue(&self, action: &str) -> NewQueue {
-        let queue = NewQueue::new(self.store(), self.queue(action));
+        let queue = NewQueue::new(self.store(), self.queue(action)).may_recreate(true);
         queue.set("types", task_type(action)).set("max-deliveries", "unlimited")
     }
 

@@ -17,9 +17,10 @@ pub enum QueueVerb {
         #[arg(long)]
         topic: String,
         /// Where to start in each partition: start, end, an offset (42), its last n records (-10),
-        /// a time (@2026-01-01T00:00Z) or a relative time (@-1h).
-        #[arg(long, allow_hyphen_values = true, value_name = "POSITION", default_value = "start")]
-        from: String,
+        /// a time (@2026-01-01T00:00Z) or a relative time (@-1h). Default: start. It is required to
+        /// create a deleted queue again.
+        #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
+        from: Option<String>,
         /// With `key`, a record waits until the earlier records of its key are settled. It cannot
         /// be changed later. Default: none.
         #[arg(long, value_parser = ["none", "key"])]
@@ -78,6 +79,8 @@ pub enum QueueVerb {
         yes: bool,
     },
     /// Deletes a queue. Its records stay in the topic.
+    ///
+    /// Its services stop, and do not start until `quipu queue create --from` creates it again.
     #[command(after_help = "Example:\n  quipu queue delete reviews --topic permits")]
     Delete {
         #[command(flatten)]

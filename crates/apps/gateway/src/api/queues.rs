@@ -43,8 +43,14 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
 
     let topic = if is_store { NewTopic::store(&call.name) } else { NewTopic::new(&call.name) };
     call.create_topic(topic).await?;
-    let Declared { queue, is_new } = call.session.client.queues().declare(new_queue).await?;
-    let body = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
+    let Declared { queue, is_new, warnings } =
+        call.session.client.queues().declare(new_queue).await?;
+    let body = json!({
+        "queue": queue.name,
+        "topic": queue.topic,
+        "settings": queue.settings,
+        "warnings": warnings,
+    });
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, document(&body)).into_response())
 }

@@ -9,7 +9,12 @@ fn texts(text: &str) -> BTreeMap<String, String> {
 }
 
 fn declare(id: u64, settings: &str) -> QueueChange {
-    QueueChange::Declare { id: QueueId::new(id), settings: texts(settings), starts: Vec::new() }
+    QueueChange::Declare {
+        id: QueueId::new(id),
+        settings: texts(settings),
+        starts: Vec::new(),
+        may_recreate: false,
+    }
 }
 
 fn reset(starts: impl IntoIterator<Item = (u32, u64)>) -> QueueChange {
@@ -18,7 +23,7 @@ fn reset(starts: impl IntoIterator<Item = (u32, u64)>) -> QueueChange {
 
 fn refusal(change: &QueueChange, queues: &Queues, name: &str) -> ErrorCode {
     let mut after = queues.clone();
-    let error = change.apply(FEES, &mut after, name).err();
+    let error = change.apply(FEES, &mut after, &mut Vec::new(), name).err();
     assert_eq!(after, *queues, "{change:?}");
     error.expect("refused").code()
 }
@@ -57,7 +62,7 @@ fn only_alter_changes_settings_and_nothing_changes_the_order_or_the_types() {
     for change in
         [declare(1, "order=key;types=A,B"), alter("lock=5s"), declare(2, "types=B, A;lock=9s")]
     {
-        change.apply(FEES, &mut queues, "q").expect("valid");
+        change.apply(FEES, &mut queues, &mut Vec::new(), "q").expect("valid");
     }
     assert_eq!((queues["q"].id.get(), queues["q"].settings.lock.as_secs()), (1, 5));
     for change in [declare(3, "order=none"), declare(3, "types="), alter("types=A")] {
@@ -70,7 +75,7 @@ fn only_alter_changes_settings_and_nothing_changes_the_order_or_the_types() {
 fn a_reset_replaces_the_id_and_the_start_offsets() {
     let mut queues = Queues::new();
     for change in [declare(1, ""), reset([(1, 4)]), reset([(2, 7), (0, 3)])] {
-        change.apply(FEES, &mut queues, "q").expect("valid");
+        change.apply(FEES, &mut queues, &mut Vec::new(), "q").expect("valid");
     }
     assert!(find("fees", &queues, "q", QueueId::new(1)).is_err());
     let queue = find("fees", &queues, "q", QueueId::new(9)).expect("the new id");
@@ -82,11 +87,31 @@ fn a_reset_replaces_the_id_and_the_start_offsets() {
 fn the_queues_and_the_start_offsets_of_a_topic_are_limited() {
     let mut queues = Queues::new();
     for name in (0..100).chain([0]) {
-        declare(1, "").apply(FEES, &mut queues, &name.to_string()).expect("within the limit");
+        declare(1, "")
+            .apply(FEES, &mut queues, &mut Vec::new(), &name.to_string())
+            .expect("within the limit");
     }
     assert_eq!(refusal(&declare(1, ""), &queues, "100"), ErrorCode::InvalidQueue);
     for name in ["0", "1", "2", "3", "4", "4"] {
-        reset((0..10_000).map(|index| (index, 1))).apply(FEES, &mut queues, name).expect("fits");
+        reset((0..10_000).map(|index| (index, 1)))
+            .apply(FEES, &mut queues, &mut Vec::new(), name)
+            .expect("fits");
     }
     assert_eq!(refusal(&reset([(0, 1)]), &queues, "5"), ErrorCode::InvalidQueue);
+}
+
+#[test]
+fn a_topic_remembers_its_last_deleted_queues() {
+    let mut queues = Queues::new();
+    let mut deleted = Vec::new();
+    let mut apply = |change: QueueChange, name: &str| {
+        change.apply(FEES, &mut queues, &mut deleted, name).map_err(|error| error.code())
+    };
+    for name in 0..=TOPIC_DELETED_QUEUES_MAX {
+        apply(declare(1, ""), &name.to_string()).expect("a new name");
+        apply(QueueChange::Delete, &name.to_string()).expect("it exists");
+    }
+
+    assert_eq!(apply(declare(1, ""), "0"), Ok(()));
+    assert_eq!(apply(declare(1, ""), "1"), Err(ErrorCode::QueueDeleted));
 }

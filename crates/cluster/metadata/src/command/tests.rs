@@ -172,6 +172,7 @@ fn responses_round_trip() {
         arrived: BTreeMap::from([(PartitionIndex::new(0), MoveId::new(8))]),
         approval: None,
         queues: BTreeMap::new(),
+        deleted_queues: Vec::new(),
     };
     for result in [
         Ok(Outcome::PartitionsMoving(moving)),

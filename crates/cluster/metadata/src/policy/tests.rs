@@ -45,6 +45,7 @@ fn topic(name: &str, own: &[(&str, &str)]) -> TopicRecord {
         arrived: BTreeMap::new(),
         approval: None,
         queues: BTreeMap::new(),
+        deleted_queues: Vec::new(),
         config,
     }
 }

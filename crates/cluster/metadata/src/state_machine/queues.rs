@@ -28,7 +28,7 @@ pub(super) fn change(
     };
 
     let mut topic = TopicRecord::clone(old);
-    change.apply(facts, &mut topic.queues, name)?;
+    change.apply(facts, &mut topic.queues, &mut topic.deleted_queues, name)?;
     if topic.queues.len() > old.queues.len() && queue_count(image) >= CLUSTER_QUEUES_MAX {
         return Err(QueueError::TooManyInCluster.into());
     }

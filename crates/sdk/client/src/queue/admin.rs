@@ -17,10 +17,12 @@ pub struct NewQueue {
     pub topic: String,
     /// Its name.
     pub name: String,
-    /// The settings that differ from the defaults.
+    /// The settings that the user gave. The others have the server's defaults.
     pub settings: BTreeMap<String, String>,
     /// The first record that it delivers in each partition.
     pub start: Start,
+    /// Whether to create it even if it was deleted.
+    pub may_recreate: bool,
 }
 
 impl NewQueue {
@@ -29,7 +31,7 @@ impl NewQueue {
     pub fn new(topic: impl Into<String>, name: impl Into<String>) -> Self {
         let topic = topic.into();
         let name = name.into();
-        Self { topic, name, settings: BTreeMap::new(), start: Start::Earliest }
+        Self { topic, name, settings: BTreeMap::new(), start: Start::Earliest, may_recreate: false }
     }
 
     /// Sets a setting: `.set("order", "key")`.
@@ -44,6 +46,13 @@ impl NewQueue {
     pub fn start(self, start: Start) -> Self {
         Self { start, ..self }
     }
+
+    /// Creates the queue even if it was deleted. A service should not set this: its restart would
+    /// undo the deletion, and handle the records again.
+    #[must_use]
+    pub fn may_recreate(self, may_recreate: bool) -> Self {
+        Self { may_recreate, ..self }
+    }
 }
 
 /// The result of [`Queues::declare`].
@@ -53,6 +62,8 @@ pub struct Declared {
     pub queue: Queue,
     /// Whether this call created it.
     pub is_new: bool,
+    /// What the user should be told: each given setting that the existing queue does not have.
+    pub warnings: Vec<String>,
 }
 
 impl Queues {
@@ -68,11 +79,12 @@ impl Queues {
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `INVALID_QUEUE`; `QUEUE_CONFLICT` if the topic is compacted, or the queue
-    /// exists with another `order` or other `types`.
+    /// exists with another `order` or other `types`; `QUEUE_DELETED`.
     pub async fn declare(&self, queue: NewQueue) -> Result<Declared> {
-        let NewQueue { topic, name, settings, start } = queue;
+        let NewQueue { topic, name, settings, start, may_recreate } = queue;
         let mut declared = Declared::default();
-        for topic in self.shared.topics_of(&topic).await?.iter() {
+        let topics = self.shared.topics_of(&topic).await?;
+        for topic in topics.iter() {
             // Only a new queue needs start offsets. Finding them needs every leader, and a service
             // must be able to restart while one is missing.
             let needs_offsets =
@@ -85,11 +97,22 @@ impl Queues {
                 start_offsets: self.start_offsets(topic, start).await?,
                 validate_only: self.validate_only,
                 timeout_ms: 0,
+                may_recreate,
             };
 
-            let response = self.send_change("declare", &name, request).await?;
-            let queue = find_queue(response.queue.as_slice(), topic, &name)?;
-            declared = Declared { queue, is_new: response.is_new };
+            let response = match self.send_change("declare", &name, request).await {
+                // An earlier topic of an alias needs no queue once its records are settled.
+                Err(error)
+                    if error.code() == Some(ErrorCode::QueueDeleted)
+                        && topics.last() != Some(topic) =>
+                {
+                    continue;
+                }
+                result => result?,
+            };
+            declared.queue = find_queue(response.queue.as_slice(), topic, &name)?;
+            declared.is_new = response.is_new;
+            declared.warnings.extend(response.warnings);
         }
         Ok(declared)
     }
@@ -145,7 +168,8 @@ impl Queues {
         find_queue(response.queue.as_slice(), topic, name)
     }
 
-    /// Deletes a queue. Its records stay in the topic.
+    /// Deletes a queue. Its records stay in the topic. Only a declaration with
+    /// [`NewQueue::may_recreate()`] creates it again.
     ///
     /// # Errors
     /// `UNKNOWN_QUEUE`.

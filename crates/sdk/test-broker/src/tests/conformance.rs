@@ -94,6 +94,7 @@ suite! {
         waiting_until_handled_has_four_results,
         each_verdict_has_its_own_result,
         a_receiver_follows_a_reset_and_new_partitions_until_the_queue_is_deleted,
+        a_deleted_queue_is_created_again_only_on_request,
         a_queue_keeps_its_settings_until_it_is_altered,
     ]
     streams: [

@@ -1,7 +1,7 @@
 //! The work on a queue. The broker counts deliveries and keeps the order, so a worker makes one
 //! attempt per delivery and reports its verdict.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use quipu_client::framework::{Consuming, QueueSubscription, outage_after};
-use quipu_client::queue::{Locked, NewQueue, Receiver, Settlement};
-use quipu_client::{Client, ConnectionState, ConsumerState, Effect, Error, Result, TimeoutError};
-use quipu_types::queue::{QueueSettings, SettleOutcome};
+use quipu_client::framework::{Consuming, outage_after};
+use quipu_client::queue::{Locked, Receiver, Settlement};
+use quipu_client::{ConnectionState, ConsumerState, Effect, Error, Result, TimeoutError};
+use quipu_types::queue::SettleOutcome;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -33,31 +33,6 @@ const IN_PROGRESS_MAX: usize = 16;
 const RECEIVE_LINGER: Duration = Duration::from_millis(1);
 
 type InProgress<'a> = FuturesUnordered<BoxFuture<'a, ()>>;
-
-/// Creates the queue of a topic if it is missing. An existing queue is not changed, so this warns
-/// of each value in `settings` that differs from the queue's.
-pub(super) async fn declare(
-    client: &Client,
-    topic: &str,
-    QueueSubscription { name, start, .. }: &QueueSubscription,
-    settings: &BTreeMap<String, String>,
-) -> Result<()> {
-    let new = NewQueue::new(topic, name.to_string()).start(*start);
-    let declared = client.queues().declare(NewQueue { settings: settings.clone(), ..new }).await?;
-
-    // Parsing gives each value the form in which the queue reports it. The declaration has already
-    // validated the settings.
-    let normalized = QueueSettings::parse(settings).map(|it| it.to_map()).unwrap_or_default();
-    for (key, wanted) in &normalized {
-        if settings.contains_key(key)
-            && let Some(actual) = declared.queue.settings.get(key)
-            && actual != wanted
-        {
-            tracing::warn!(topic, queue = %name, "the queue keeps its {key} of {actual}; to use this program's, run `quipu queue set {name} --topic {topic} --{key} {wanted}`");
-        }
-    }
-    Ok(())
-}
 
 /// The state that the records of one run share.
 pub(super) struct QueueWork<H> {

@@ -59,15 +59,20 @@ impl Retries {
         Self { longest_pause: pause, ..self }
     }
 
-    /// The same policy as settings of a queue.
-    pub(super) fn settings(&self) -> [(&'static str, String); 3] {
+    /// The same policy as settings of a queue, without the pauses that have their defaults.
+    pub(super) fn settings(&self) -> Vec<(&'static str, String)> {
         let Self { attempts, first_pause, longest_pause } = *self;
         let limit = if attempts == u32::MAX { "unlimited".into() } else { attempts.to_string() };
-        [
-            ("max-deliveries", limit),
-            ("first-pause", format!("{}ms", first_pause.min(longest_pause).as_millis())),
-            ("longest-pause", format!("{}ms", longest_pause.as_millis())),
-        ]
+        let first_pause = first_pause.min(longest_pause);
+
+        let mut settings = vec![("max-deliveries", limit)];
+        if first_pause != Self::default().first_pause {
+            settings.push(("first-pause", format!("{}ms", first_pause.as_millis())));
+        }
+        if longest_pause != Self::default().longest_pause {
+            settings.push(("longest-pause", format!("{}ms", longest_pause.as_millis())));
+        }
+        settings
     }
 
     /// The pause after `failures` failures, multiplied by a random factor between 0.8 and 1.2.

@@ -136,6 +136,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::StaleMemberEpoch
         | E::StaleCommit
         | E::QueueConflict
+        | E::QueueDeleted
         | E::RestoreConflict
         | E::LockLost
         | E::TooLate

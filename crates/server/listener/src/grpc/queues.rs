@@ -31,11 +31,15 @@ async fn declare(
 ) -> Handled<v1::DeclareQueueResponse> {
     let id = new_id();
     let starts = parse_starts(request.start_offsets)?;
-    let change = QueueChange::Declare { id, settings: request.settings, starts };
+    let change = QueueChange::Declare {
+        id,
+        settings: request.settings.clone(),
+        starts,
+        may_recreate: request.may_recreate,
+    };
     let queue =
         change_queue(call, request.topic, request.name, change, request.validate_only).await?;
-    let is_new = queue.as_ref().is_some_and(|queue| queue.queue_id == id.get());
-    Ok(v1::DeclareQueueResponse { queue, is_new, error: None })
+    Ok(v1::DeclareQueueResponse::new(queue, id, &request.settings))
 }
 
 async fn alter(call: Call, request: v1::AlterQueueRequest) -> Handled<v1::AlterQueueResponse> {

@@ -240,6 +240,7 @@ impl BrokerSimEnv {
                 arrived: BTreeMap::new(),
                 approval: None,
                 queues: BTreeMap::new(),
+                deleted_queues: Vec::new(),
             }));
         }
         image.coordinator_shards = shards;

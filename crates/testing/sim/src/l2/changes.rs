@@ -29,7 +29,9 @@ pub(super) fn change_queue(
     change(latest, topic, |topic, version| {
         let of =
             QueueTopic { name: topic.name.as_str(), partitions: PARTITIONS, is_compacted: false };
-        with_id(QueueId::new(version)).apply(of, &mut topic.queues, name).expect("a valid change");
+        with_id(QueueId::new(version))
+            .apply(of, &mut topic.queues, &mut topic.deleted_queues, name)
+            .expect("a valid change");
     });
 }
 

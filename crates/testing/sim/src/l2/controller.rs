@@ -31,6 +31,7 @@ pub(super) async fn run(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
                 id,
                 settings,
                 starts: Vec::new(),
+                may_recreate: false,
             });
         }
     }

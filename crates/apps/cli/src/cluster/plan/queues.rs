@@ -67,7 +67,8 @@ impl Plan {
             } else {
                 spec.config.clone()
             };
-            let queue = NewQueue { settings, ..NewQueue::new(topic, &spec.name) };
+            let queue =
+                NewQueue { settings, may_recreate: true, ..NewQueue::new(topic, &spec.name) };
             let planned = |action, details, step| Planned {
                 change: Change { kind: QUEUE, name: name.clone(), action, details },
                 step,
@@ -111,6 +112,7 @@ fn validate(
     // Any id will do, because `declared` is never sent to the cluster.
     let id = QueueId::new(1);
     let settings = spec.config.clone();
-    QueueChange::Declare { id, settings, starts: Vec::new() }.apply(topic, declared, &spec.name)?;
+    let change = QueueChange::Declare { id, settings, starts: Vec::new(), may_recreate: true };
+    change.apply(topic, declared, &mut Vec::new(), &spec.name)?;
     Ok(declared[&spec.name].settings.clone())
 }

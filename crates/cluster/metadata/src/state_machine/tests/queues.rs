@@ -20,7 +20,12 @@ fn change(change: QueueChange) -> Command {
 
 fn declare() -> Command {
     let settings = [("order".into(), "key".into())].into();
-    change(QueueChange::Declare { id: QueueId::new(u64::MAX), settings, starts: vec![(1, 7)] })
+    change(QueueChange::Declare {
+        id: QueueId::new(u64::MAX),
+        settings,
+        starts: vec![(1, 7)],
+        may_recreate: true,
+    })
 }
 
 pub(super) fn refusal(state: &mut State, command: Command) -> ErrorCode {
@@ -62,7 +67,8 @@ fn the_queues_of_a_cluster_are_limited() {
 fn the_command_and_the_stored_queue_keep_their_format() {
     let command = br#"{"v":1,"command":{"change-queue":{
         "topic":"01010101-0101-0101-0101-010101010101","name":"billing","change":{"declare":
-        {"id":18446744073709551615,"settings":{"order":"key"},"starts":[[1,7]]}}}}}"#;
+        {"id":18446744073709551615,"settings":{"order":"key"},"starts":[[1,7]],
+        "may_recreate":true}}}}}"#;
     assert_eq!(Command::decode(command).expect("valid"), declare());
     let mut state = with_fees();
     let row = |state: &State| serde_json::to_value(state.image.topic_by_id(&FEES)).expect("JSON");
@@ -75,4 +81,7 @@ fn the_command_and_the_stored_queue_keep_their_format() {
         "order": "key", "types": "", "dead-letters": "{topic}.dlq",
     }}});
     assert_eq!(row(&state)["queues"], stored);
+
+    run(&mut state, change(QueueChange::Delete)).expect("delete");
+    assert_eq!(row(&state)["deleted_queues"], serde_json::json!(["billing"]));
 }

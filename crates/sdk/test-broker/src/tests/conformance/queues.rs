@@ -230,6 +230,20 @@ pub(super) async fn a_receiver_follows_a_reset_and_new_partitions_until_the_queu
     Ok(())
 }
 
+pub(super) async fn a_deleted_queue_is_created_again_only_on_request(it: &Fixture) -> Result<()> {
+    let queues = it.client.queues();
+    it.create(1).await?;
+    queues.declare(it.queue("q")).await?;
+    queues.delete(&it.topic, "q").await?;
+
+    let again = it.queue("q").may_recreate(true);
+    queues.clone().validate_only(true).declare(again.clone()).await?;
+    assert_fails(queues.declare(it.queue("q")).await, ErrorCode::QueueDeleted);
+    assert!(queues.declare(again).await?.is_new);
+    assert!(!queues.declare(it.queue("q")).await?.is_new);
+    Ok(())
+}
+
 pub(super) async fn a_queue_keeps_its_settings_until_it_is_altered(it: &Fixture) -> Result<()> {
     let queues = it.client.queues();
     assert_fails(queues.declare(it.queue("q")).await, ErrorCode::UnknownTopic);
@@ -239,6 +253,7 @@ pub(super) async fn a_queue_keeps_its_settings_until_it_is_altered(it: &Fixture)
     }
     let again = queues.declare(it.queue("q").set("lock", "5s")).await?;
     assert_eq!((again.is_new, &*again.queue.settings["lock"]), (false, "1h"));
+    assert!(matches!(&again.warnings[..], [it] if it.ends_with("--lock 5s`")), "{again:?}");
     assert_fails(queues.declare(it.queue("q").set("order", "key")).await, ErrorCode::QueueConflict);
     assert_fails(queues.declare(it.queue("r").set("lock", "1ms")).await, ErrorCode::InvalidQueue);
     let altered = queues.alter(&it.topic, "q", [("lock".into(), "5s".into())].into()).await?;
