@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_access::{AccessError, Principal};
 use quipu_hosting::Hosting;
+use quipu_indexes::Indexes;
 use quipu_metadata::approval::TicketId;
 use quipu_metadata::erasures::{ErasureRefusal, rounds};
 use quipu_metadata::{Image, MetadataError, TopicPattern, TopicRecord};
@@ -228,6 +229,7 @@ fn holds_snapshots(name: &TopicName, topics: &Topics) -> bool {
 pub struct ErasureEnv {
     pub hosting: Arc<Hosting>,
     pub queues: Arc<Queues>,
+    pub indexes: Arc<Indexes>,
     pub streams: Arc<Streams>,
     /// Called when an erasure that this node saw open is complete.
     pub on_complete: Box<dyn Fn(&Erasure) + Send + Sync>,

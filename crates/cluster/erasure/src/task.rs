@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_hosting::Searched;
+use quipu_indexes::Kind;
 use quipu_metadata::erasures::{ErasureChange, rounds};
 use quipu_metadata::{COMMIT_TIMEOUT, Command, Image};
 use quipu_node::{Node, Payload, calls};
@@ -126,7 +127,7 @@ impl Task {
 
         erasing.erase(erasure, &replicas).await?;
         service.env.queues.forget_erased();
-        self.update_stream_index(image, id, replicas).await?;
+        self.update_indexes(image, id, replicas).await?;
 
         let placement = ErasurePlacement { erasure_id: id, placement: round.placement };
         if self.journal_cleared_for != Some(placement) {
@@ -151,8 +152,8 @@ impl Task {
         Ok(())
     }
 
-    /// Removes the erased records of stores from the index of streams.
-    async fn update_stream_index(
+    /// Removes the erased records from the indexes.
+    async fn update_indexes(
         &self,
         image: &Image,
         id: u64,
@@ -164,13 +165,16 @@ impl Task {
         let Some(erasure) = latest_image.erasures.get(id) else { return Ok(()) };
 
         for replica in replicas {
-            let handle = replica.handle;
-            let is_store =
-                image.topic_by_id(&handle.id().topic).is_some_and(|topic| topic.config.is_store);
-            if is_store && let Some(range) = erasure.range(handle.id()) {
-                self.set_status("updating its index of streams");
-                let streams = Arc::clone(&self.service.env.streams);
-                let job = run_blocking(move || streams.forget_erased(&handle, range));
+            let partition = replica.handle.id();
+            let Some(topic) = image.topic_by_id(&partition.topic) else { continue };
+            let Some(range) = erasure.range(partition) else { continue };
+
+            let kinds: Vec<Kind> = Kind::of(topic).collect();
+            for kind in kinds {
+                self.set_status("updating its indexes");
+                let indexes = Arc::clone(&self.service.env.indexes);
+                let handle = replica.handle.clone();
+                let job = run_blocking(move || indexes.forget_erased(kind, &handle, range));
                 let result = job.await.map_err(|lost| lost.to_string())?;
                 result.map_err(|error| error.to_string())?;
             }

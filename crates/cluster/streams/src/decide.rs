@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quipu_indexes::StreamRows;
 use quipu_node::Route;
 use quipu_partition::{Slot, SlotCheck};
 use quipu_runtime::Deadline;
@@ -10,7 +11,6 @@ use quipu_types::stream::{Appended, StreamError, Write};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StreamsError;
-use crate::index::Index;
 use crate::metrics;
 use crate::streams::Streams;
 
@@ -49,8 +49,7 @@ impl Streams {
         let clock = &self.node.clock;
         loop {
             self.node.led_shard(route.shard)?;
-            let slot_mutex =
-                Arc::clone(self.callers(route.partition).slots.lock().entry(slot).or_default());
+            let slot_mutex = self.write_lock(route.partition, slot);
             let Ok(lock) = deadline.timeout(clock, slot_mutex.lock_owned()).await else {
                 return Err(StreamsError::Deadline);
             };
@@ -91,7 +90,7 @@ impl Streams {
         deadline: Deadline,
     ) -> Result<Comparison, StreamsError> {
         let write = Arc::clone(write);
-        let compare = move |index: &Index, _| {
+        let compare = move |index: &StreamRows<'_>, _| {
             let head = index.head(write.stream())?;
             let stored_events = write
                 .ids()

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quipu_indexes::{StreamRows, read_batches};
 use quipu_node::Route;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
@@ -11,7 +12,6 @@ use quipu_types::record::{IndexedRecords, Record, RecordHeader};
 use quipu_types::stream::{Entry, Page, StreamError};
 
 use crate::error::StreamsError;
-use crate::index::{Index, read_batches};
 use crate::streams::Streams;
 
 /// With this limit, a read returns only the batch that contains the offset.
@@ -53,11 +53,16 @@ impl Streams {
     ) -> Result<Located, StreamsError> {
         self.confirm_leader(route.shard, deadline).await?;
         let stream = stream.to_owned();
-        let find = move |index: &Index, handle| {
+        let find = move |index: &StreamRows<'_>, handle| {
             let head = index.head(&stream)?;
             let mut events = Vec::new();
             for revision in head.to_read(&stream, from, max)? {
-                events.push((revision, index.offset(&stream, revision)?));
+                let Some(offset) = index.offset(&stream, revision)? else {
+                    let first = index.first_retained(&stream, revision)?;
+                    let truncated = StreamError::Truncated { stream: stream.clone(), first };
+                    return Err(StreamsError::Rejected(truncated));
+                };
+                events.push((revision, offset));
             }
             Ok(Located { handle, stream: stream.clone(), head: head.revision, events })
         };
@@ -95,9 +100,7 @@ impl Streams {
             let stored = batch.as_ref().and_then(|records| records.get(offset));
             let Some(record) = stored.filter(|record| is_event(record, &located.stream, revision))
             else {
-                // The database notes the failure, and is then rebuilt.
-                let damage = StreamsError::damaged_index("a row does not match the log");
-                return self.database.with(located.handle.id(), |_| Err(damage));
+                return Err(self.indexes.report_damage("a row does not match the log").into());
             };
 
             let bytes_with_record = bytes + size_bytes(&record);

@@ -1,53 +1,35 @@
-//! The state that the task and the calls of this crate share, and the steps that all calls take.
+//! The state that the calls of this crate share, and the steps that all calls take.
 
 use std::collections::BTreeMap;
 use std::iter::once;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_kv::IndexLocation;
-use quipu_node::error::RouteError;
+use quipu_indexes::{IndexError, Indexes, Kind, StreamRows};
 use quipu_node::{Node, Route};
 use quipu_partition::{PartitionHandle, Slot};
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_runtime::Deadline;
 use quipu_types::stream::{self, StreamError};
-use quipu_types::{Offset, PartitionId, ShardId};
-use tokio::sync::{Mutex as AsyncMutex, Semaphore};
+use quipu_types::{PartitionId, ShardId};
+use tokio::sync::Mutex as AsyncMutex;
 
-use crate::database::Database;
 use crate::error::StreamsError;
-use crate::index::{Index, Role};
 
-/// Maximum number of blocking threads that calls for streams use, so that they do not delay
-/// fetches. One partition gets at most [`PARTITION_THREADS_MAX`], so that a slow partition does not
-/// delay the others.
-const THREADS_MAX: usize = 32;
-const PARTITION_THREADS_MAX: usize = 4;
 /// How long a call waits for an index that is behind.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Unused write locks are freed when the number of locks reaches a multiple of this.
+const LOCKS_PER_CLEANUP: usize = 1_024;
 
-type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
+type WriteLock = Arc<AsyncMutex<()>>;
 
 /// The streams in the stores of a node.
 pub struct Streams {
     pub(crate) node: Arc<Node>,
-    pub(crate) database: Database,
-    pub(crate) callers: Mutex<BTreeMap<PartitionId, Arc<Callers>>>,
-    /// The result of the indexer's last step in each local partition. An error means that the index
-    /// has failed, or is too far behind to serve calls promptly.
-    pub(crate) health: Mutex<BTreeMap<PartitionId, Result<(), StreamsError>>>,
+    pub(crate) indexes: Arc<Indexes>,
+    write_locks: Mutex<BTreeMap<(PartitionId, Slot), WriteLock>>,
     confirmations: Mutex<BTreeMap<ShardId, Arc<Confirmations>>>,
-    threads: Arc<Semaphore>,
-    repair: OnceLock<Repair>,
-}
-
-/// What the calls for one partition share: a write lock for each slot, and the permits for blocking
-/// threads.
-pub(crate) struct Callers {
-    pub(crate) slots: Mutex<BTreeMap<Slot, Arc<AsyncMutex<()>>>>,
-    threads: Arc<Semaphore>,
 }
 
 /// Lets concurrent calls share one confirmation of a shard's leadership. Each call takes a number
@@ -60,22 +42,14 @@ struct Confirmations {
 }
 
 impl Streams {
-    pub(crate) fn new(node: Arc<Node>, location: IndexLocation) -> Self {
-        Self {
-            node,
-            database: Database::new(location),
-            callers: Mutex::default(),
-            health: Mutex::default(),
+    #[must_use]
+    pub fn new(node: &Arc<Node>, indexes: &Arc<Indexes>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            indexes: Arc::clone(indexes),
+            write_locks: Mutex::default(),
             confirmations: Mutex::default(),
-            threads: Arc::new(Semaphore::new(THREADS_MAX)),
-            repair: OnceLock::new(),
-        }
-    }
-
-    /// Sets the callback that requests the repair of a corrupt offset. Only the first call has an
-    /// effect.
-    pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
-        let _ = self.repair.set(Box::new(repair));
+        })
     }
 
     /// Finds a partition, and checks that it belongs to a store and is the place of the stream.
@@ -95,19 +69,12 @@ impl Streams {
         Ok(route)
     }
 
-    pub(crate) fn repair_if_damaged(&self, partition: PartitionId, error: &StreamsError) {
-        if let StreamsError::Corrupt { offset, .. } = error
-            && let Some(repair) = self.repair.get()
-        {
-            repair(partition, *offset);
+    pub(crate) fn write_lock(&self, partition: PartitionId, slot: Slot) -> WriteLock {
+        let mut locks = self.write_locks.lock();
+        if locks.len().is_multiple_of(LOCKS_PER_CLEANUP) {
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         }
-    }
-
-    pub(crate) fn callers(&self, partition: PartitionId) -> Arc<Callers> {
-        Arc::clone(self.callers.lock().entry(partition).or_insert_with(|| {
-            let threads = Arc::new(Semaphore::new(PARTITION_THREADS_MAX));
-            Arc::new(Callers { slots: Mutex::default(), threads })
-        }))
+        Arc::clone(locks.entry((partition, slot)).or_default())
     }
 
     /// Waits until the shard has applied everything that was committed before the call. That does
@@ -148,19 +115,16 @@ impl Streams {
         self: &Arc<Self>,
         route: &Route,
         deadline: Deadline,
-        find: impl Fn(&Index, PartitionHandle) -> Result<T, StreamsError> + Send + Sync + 'static,
+        find: impl Fn(&StreamRows<'_>, PartitionHandle) -> Result<T, StreamsError>
+        + Send
+        + Sync
+        + 'static,
     ) -> Result<T, StreamsError> {
         let partition = route.partition;
         let route = route.clone();
         let clock = &self.node.clock;
-        let attempt = Arc::new(move |streams: &Self| {
-            streams.database.with(partition, |index| {
-                let handle = route.find(&streams.node.led_shard(route.shard)?)?;
-                match index.step(&handle, Role::Leader)? {
-                    0 => find(index, handle),
-                    lag => Err(StreamsError::Indexing { lag }),
-                }
-            })
+        let attempt = Arc::new(move |streams: &Self| -> Result<T, StreamsError> {
+            streams.indexes.streams(&route, |rows, handle| split_index_error(find(rows, handle)))?
         });
 
         // The wait ends before the deadline, so that the caller learns the cause.
@@ -168,7 +132,7 @@ impl Streams {
         loop {
             let attempt = Arc::clone(&attempt);
             match self.run_job(partition, deadline, move |streams| attempt(streams)).await {
-                Err(StreamsError::Indexing { .. }) if !wait.is_past(clock) => {}
+                Err(StreamsError::Index(IndexError::Indexing { .. })) if !wait.is_past(clock) => {}
                 result => return result,
             }
         }
@@ -182,24 +146,21 @@ impl Streams {
         job: impl FnOnce(&Self) -> Result<T, StreamsError> + Send + 'static,
     ) -> Result<T, StreamsError> {
         let streams = Arc::clone(self);
-        let threads = Arc::clone(&self.callers(partition).threads);
-        let running = async {
-            let partition_permit = threads.acquire_owned().await;
-            let node_permit = Arc::clone(&streams.threads).acquire_owned().await;
-            let job = move || {
-                let _permits = (partition_permit, node_permit);
-                job(&streams)
-            };
-            run_blocking(job).await.map_err(|_| RouteError::Stopping)?
+        let job = move |_: &Indexes| split_index_error(job(&streams));
+        let running = self.indexes.run_job(Kind::Streams, partition, job);
+        let Ok(result) = deadline.timeout(&self.node.clock, running).await else {
+            return Err(StreamsError::Deadline);
         };
+        result?
+    }
+}
 
-        let result: Result<T, StreamsError> = deadline
-            .timeout(&self.node.clock, running)
-            .await
-            .map_err(|_| StreamsError::Deadline)?;
-        if let Err(error) = &result {
-            self.repair_if_damaged(partition, error);
-        }
-        result
+/// Makes an error of the index the outer one, because [`Indexes`] must see it to repair its cause.
+fn split_index_error<T>(
+    result: Result<T, StreamsError>,
+) -> Result<Result<T, StreamsError>, IndexError> {
+    match result {
+        Err(StreamsError::Index(error)) => Err(error),
+        other => Ok(other),
     }
 }

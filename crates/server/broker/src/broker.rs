@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quipu_erasure::ErasureService;
 use quipu_groups::Coordinator;
 use quipu_hosting::{FollowerReads, Hosting};
+use quipu_indexes::Indexes;
 use quipu_metadata::Image;
 use quipu_metadata::lineage::Lineage;
 use quipu_node::Node;
@@ -39,6 +40,7 @@ pub(crate) struct Inner {
     pub(crate) hosting: Arc<Hosting>,
     pub(crate) groups: Arc<Coordinator>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) indexes: Arc<Indexes>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) schemas: Arc<Schemas>,
     pub(crate) search: Search,

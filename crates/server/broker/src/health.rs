@@ -282,7 +282,7 @@ impl Broker {
             .chain(self.stalled_moves(image))
             .chain(self.node.clock_problem())
             .chain(self.queues().problem())
-            .chain(self.streams().problem())
+            .chain(self.inner.indexes.problem())
             .collect()
     }
 

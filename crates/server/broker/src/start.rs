@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use quipu_erasure::{ErasureEnv, ErasureService};
 use quipu_groups::Coordinator;
 use quipu_hosting::{FollowerReads, Hosting};
+use quipu_indexes::Indexes;
 use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
 use quipu_registry::Schemas;
@@ -14,7 +15,7 @@ use quipu_restore::Restorer;
 use quipu_runtime::OnExit;
 use quipu_search::Search;
 use quipu_security::audit::AuditLog;
-use quipu_streams::{IndexLocation, Streams};
+use quipu_streams::Streams;
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
 
@@ -35,7 +36,7 @@ impl Broker {
         hosting: Hosting,
         groups: Arc<Coordinator>,
         queues: Arc<Queues>,
-        index: IndexLocation,
+        indexes: Arc<Indexes>,
     ) -> Self {
         node.on_call(calls::TRANSFER_LEADER, |local, payload| async move {
             let (shard, node) = Payload::decode(payload).ok_or("payload is not a transfer")?;
@@ -46,7 +47,8 @@ impl Broker {
         });
 
         let hosting = Arc::new(hosting);
-        let streams = Streams::start(&node, index);
+        indexes.start();
+        let streams = Streams::new(&node, &indexes);
         let schemas = Schemas::new(&node);
         let search = Search::new(&node, &hosting);
         let restorer = Restorer::new(&node, &groups);
@@ -56,6 +58,7 @@ impl Broker {
         let env = ErasureEnv {
             hosting: Arc::clone(&hosting),
             queues: Arc::clone(&queues),
+            indexes: Arc::clone(&indexes),
             streams: Arc::clone(&streams),
             on_complete: Box::new(move |erasure| erasure_audit.record_erasure(erasure)),
         };
@@ -65,6 +68,7 @@ impl Broker {
             hosting,
             groups,
             queues,
+            indexes,
             streams,
             schemas,
             search,
@@ -94,7 +98,7 @@ impl Broker {
             }
         };
         inner.queues.on_damage(repair.clone());
-        inner.streams.on_damage(repair);
+        inner.indexes.on_damage(repair);
 
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);

@@ -17,6 +17,7 @@ use quipu_connections::{Port, PortState, Shares};
 use quipu_consensus::{Consensus, PeerIdentity};
 use quipu_groups::Coordinator;
 use quipu_hosting::{Hosting, HostingEnv};
+use quipu_indexes::{IndexLocation, Indexes};
 use quipu_journal::Journal;
 use quipu_listener::RequestMemory;
 use quipu_listener::kafka::{Address, KafkaEnv};
@@ -247,6 +248,7 @@ pub(crate) async fn start(
 
 /// Starts the broker, with its queues, its group coordinator and the hosting of its shards.
 fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -> Broker {
+    let indexes = Indexes::new(node, IndexLocation::Dir(config.node.data_dir.join("index")));
     let queues = Queues::new(node);
     let groups = Coordinator::new(node, config.storage.group_retention);
     let env = HostingEnv {
@@ -257,8 +259,7 @@ fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -
     };
     let hosting = Hosting::start(node, env);
 
-    let index = quipu_streams::IndexLocation::Dir(config.node.data_dir.join("index"));
-    Broker::start(Arc::clone(node), hosting, groups, queues, index)
+    Broker::start(Arc::clone(node), hosting, groups, queues, indexes)
 }
 
 fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {

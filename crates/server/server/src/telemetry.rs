@@ -104,6 +104,7 @@ pub fn describe() {
     quipu_node::describe_metrics();
     quipu_hosting::describe_metrics();
     quipu_groups::describe_metrics();
+    quipu_indexes::describe_metrics();
     quipu_queues::describe_metrics();
     quipu_streams::describe_metrics();
     quipu_registry::describe_metrics();

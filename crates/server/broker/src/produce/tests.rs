@@ -73,9 +73,10 @@ pub(crate) fn broker() -> Broker {
         scrub_interval: Duration::ZERO,
         duties: Vec::new(),
     };
+    let location = quipu_indexes::IndexLocation::Dir("never-opened".into());
+    let indexes = quipu_indexes::Indexes::new(&node, location);
     let (groups, queues) = (Coordinator::new(&node, None), quipu_queues::Queues::new(&node));
-    let index = quipu_streams::IndexLocation::Dir("never-opened".into());
-    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index)
+    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes)
 }
 
 #[tokio::test]

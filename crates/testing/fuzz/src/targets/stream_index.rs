@@ -1,6 +1,6 @@
 //! Decodes the values of the index of streams.
 
-use quipu_streams::row::{Coverage, EventRow, Row};
+use quipu_indexes::{Coverage, EventRow, Row};
 
 use crate::{Seed, Verdict};
 

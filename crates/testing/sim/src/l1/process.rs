@@ -13,6 +13,7 @@ use quipu_broker::Broker;
 use quipu_consensus::{Consensus, PeerIdentity, RaftGroup, Role};
 use quipu_groups::Coordinator;
 use quipu_hosting::{Hosting, HostingEnv};
+use quipu_indexes::Indexes;
 use quipu_kv::SimTables;
 use quipu_metadata::{Metadata, sim};
 use quipu_node::NodeEnv;
@@ -208,6 +209,7 @@ impl Process {
             tasks: self.tasks.clone(),
         });
         self.tasks.spawn("images", OnExit::Log, broker_env.replicate_to(node.metadata.clone()));
+        let indexes = Indexes::new(&node, broker_env.index(node.id));
         let queues = Queues::new(&node);
         let groups = Coordinator::new(&node, None);
         let env = HostingEnv {
@@ -216,9 +218,8 @@ impl Process {
             scrub_interval: Duration::ZERO,
             duties: vec![groups.clone(), queues.clone()],
         };
-        let index = broker_env.index(node.id);
         let broker =
-            Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index);
+            Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes);
         let routes = quipu_listener::routes(
             &quipu_broker::Gate::new(broker.clone(), Default::default(), Vec::new),
             Default::default(),

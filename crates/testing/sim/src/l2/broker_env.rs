@@ -95,7 +95,7 @@ impl BrokerSimEnv {
         }
     }
 
-    /// The index of streams as a starting process finds it, with half of its unflushed writes.
+    /// The index database as a starting process finds it, with half of its unflushed writes.
     pub(crate) fn index(&self, node: NodeId) -> IndexLocation {
         let no_faults = || -> FaultHook { Arc::new(|_| Ok(())) };
         let mut indexes = self.indexes.lock();

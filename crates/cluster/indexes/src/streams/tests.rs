@@ -1,12 +1,15 @@
+use std::sync::Arc;
+
 use quipu_disk::{Faults, FaultyDisk};
 use quipu_kv::IndexLocation;
 use quipu_partition::{Partition, PartitionEnv};
 use quipu_types::dead_letters::REDRIVE_COUNT;
-use quipu_types::record::{BatchBuilder, Record, RecordHeader};
+use quipu_types::record::{BatchBuilder, Record, RecordHeader, RecordsIter};
 use quipu_types::stream::{Expected, ID_HEADER, Write};
-use quipu_types::{LeaderEpoch, PartitionIndex, TimestampMs, TopicId};
+use quipu_types::{LeaderEpoch, PartitionId, PartitionIndex, TimestampMs, TopicId};
 use tempfile::TempDir;
 
+use super::rows::read_batches;
 use super::*;
 use crate::database::Database;
 
@@ -45,20 +48,28 @@ fn indexed(partition: &Partition) -> TempDir {
 
 /// The heads of the streams `a` and `b`, after indexing and pruning.
 fn heads(database: &Database, partition: &Partition, role: Role) -> Result<[u64; 2]> {
-    database.with(ID, |index| {
+    database.with(Kind::Streams, ID, |index| {
         while index.step(&partition.handle(), role)? > 0 || index.prune()? {}
-        Ok([index.head("a")?.revision, index.head("b")?.revision])
+        Ok([StreamRows(index).head("a")?.revision, StreamRows(index).head("b")?.revision])
     })
 }
 
 fn rows(database: &Database) -> usize {
-    database.with(ID, |index| Ok(index.table.range(&[], vec![u8::MAX], usize::MAX)?.len())).unwrap()
+    database
+        .with(Kind::Streams, ID, |index| {
+            Ok(index.table.range(&[], vec![u8::MAX], usize::MAX)?.len())
+        })
+        .unwrap()
 }
 
 #[test]
 fn a_restart_continues_at_the_end_of_the_index() {
     let long = log(&[("a", 1_000); 20]);
-    let lag = |dir| open(&dir).with(ID, |index| index.step(&long.handle(), Role::Leader)).unwrap();
+    let lag = |dir| {
+        open(&dir)
+            .with(Kind::Streams, ID, |index| index.step(&long.handle(), Role::Leader))
+            .unwrap()
+    };
     assert!(lag(TempDir::new().unwrap()) > 0);
     assert_eq!(lag(indexed(&long)), 0);
 }
@@ -86,16 +97,23 @@ fn trimmed_events_do_not_count_and_their_rows_are_deleted() {
         partition.apply_trim(Offset::new(first)).unwrap();
         partition.publish();
         assert_eq!(heads(&database, &partition, Role::Leader), Ok([2_000, 0]));
-        let truncated = StreamError::Truncated { stream: "a".into(), first };
-        assert_eq!(database.with(ID, |index| index.offset("a", 1)), Err(truncated.into()));
+        let offset = database.with(Kind::Streams, ID, |index| StreamRows(index).offset("a", 1));
+        assert_eq!(offset, Ok(None));
+        let retained =
+            database.with(Kind::Streams, ID, |index| StreamRows(index).first_retained("a", 1));
+        assert_eq!(retained, Ok(first));
         let find = |id: u64| {
-            database.with(ID, |index| index.find("a", id.to_string().as_bytes())).unwrap()
+            database
+                .with(Kind::Streams, ID, |index| {
+                    StreamRows(index).find("a", id.to_string().as_bytes())
+                })
+                .unwrap()
         };
         assert_eq!([find(first - 1), find(first)], [None, Some((first, Offset::new(first)))]);
         assert_eq!(rows(&database), rows_left);
     }
     assert_eq!(heads(&database, &log(&batches), Role::Leader), Ok([2_000, 1]), "the trim was lost");
-    database.retain(|_| false).unwrap();
+    database.retain(|_, _| false).unwrap();
     assert_eq!(rows(&database), 0);
 }
 

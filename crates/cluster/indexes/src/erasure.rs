@@ -6,21 +6,22 @@ use quipu_node::error::RouteError;
 use quipu_partition::PartitionHandle;
 use quipu_types::Offset;
 
-use crate::error::StreamsError;
-use crate::index::read_batches;
-use crate::row;
-use crate::streams::Streams;
+use crate::error::Result;
+use crate::indexes::Indexes;
+use crate::kind::Kind;
+use crate::streams::rows::read_batches;
 
 const READ_BYTES: usize = 1 << 20;
 
-impl Streams {
+impl Indexes {
     /// Durably deletes the rows of the events in `first..=last` that the log no longer has. Blocks,
-    /// but calls for the partition's streams continue.
+    /// but calls for the partition continue.
     pub fn forget_erased(
         &self,
+        kind: Kind,
         handle: &PartitionHandle,
         (first, last): (Offset, Offset),
-    ) -> Result<(), StreamsError> {
+    ) -> Result<()> {
         let id = handle.id();
         let log = handle.progress();
 
@@ -41,10 +42,10 @@ impl Streams {
             let candidate = erased_ranges.partition_point(|range| range.end <= offset);
             erased_ranges.get(candidate).is_some_and(|range| range.contains(&offset))
         };
-        let mut next_key = Some(row::event_keys(id).start);
+        let mut next_key = Some(kind.keys().all_rows(id).start);
         while let Some(from_key) = next_key {
             self.check_running()?;
-            next_key = self.database.with(id, |index| index.remove(&from_key, is_erased))?;
+            next_key = self.database.with(kind, id, |index| index.remove(&from_key, is_erased))?;
         }
         self.database.flush()
     }

@@ -1,12 +1,11 @@
-//! The task that indexes every local partition of a store, also on followers and during a move, so
-//! that a new leader has little left to index.
+//! The task that keeps every local index current, also on followers and during a move, so that a new
+//! leader has little left to index.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_kv::IndexLocation;
 use quipu_metadata::{CONFIRM_INDEXED, Image};
 use quipu_node::{Node, Payload};
 use quipu_partition::PartitionHandle;
@@ -15,10 +14,11 @@ use quipu_shard::Shard;
 use quipu_types::health::Problem;
 use quipu_types::{PartitionId, ShardId};
 
-use crate::error::StreamsError;
+use crate::error::IndexError;
 use crate::index::Role;
+use crate::indexes::Indexes;
+use crate::kind::{IndexId, Kind};
 use crate::metrics;
-use crate::streams::Streams;
 
 /// The pause after a pass that left nothing to do. It lets a follower index many appends at once.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -27,57 +27,55 @@ const PAUSE: Duration = Duration::from_millis(250);
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the rows of partitions that left the node are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of unindexed records with which a partition counts as healthy. A call indexes
-/// this many itself in a fraction of a second.
-const LAG_MAX: u64 = 20_000;
 
-impl Streams {
-    /// Starts indexing. The database is opened only if the node hosts a store.
-    #[must_use]
-    pub fn start(node: &Arc<Node>, location: IndexLocation) -> Arc<Self> {
-        let streams = Arc::new(Self::new(Arc::clone(node), location));
+type Copies = BTreeMap<PartitionId, (Shard, PartitionHandle)>;
 
-        let weak = Arc::downgrade(&streams);
+impl Indexes {
+    /// Starts indexing. The database is opened only if a local partition can have rows.
+    pub fn start(self: &Arc<Self>) {
+        let node = &self.node;
+
+        let weak = Arc::downgrade(self);
         let confirm = move |payload| {
             let shard = Payload::decode(payload).ok_or("the payload is not a shard")?;
-            if !weak.upgrade().is_some_and(|streams| streams.is_indexed(shard)) {
-                return Err("the node is still indexing streams".to_owned());
+            if !weak.upgrade().is_some_and(|indexes| indexes.is_indexed(shard)) {
+                return Err("the node is still indexing".to_owned());
             }
             Ok(Bytes::new())
         };
         node.on_call(CONFIRM_INDEXED, move |_, payload| std::future::ready(confirm(payload)));
 
         let indexer = Indexer {
-            streams: Arc::clone(&streams),
+            indexes: Arc::clone(self),
             flush_at: Deadline::after(&node.clock, FLUSH_INTERVAL),
             cleanup_at: Deadline::after(&node.clock, CLEANUP_INTERVAL),
             log: LogLimiter::default(),
         };
-        node.tasks.spawn("stream-index", OnExit::StopNode, indexer.run());
-        streams
+        node.tasks.spawn("indexer", OnExit::StopNode, indexer.run());
     }
 
     fn is_indexed(&self, shard: ShardId) -> bool {
         let image = self.node.image();
         let health = self.health.lock();
-        let mut stores = image.partitions_of(shard).filter(|(_, topic)| topic.config.is_store);
-        stores.all(|(partition, _)| health.get(&partition).is_some_and(Result::is_ok))
+        image.partitions_of(shard).all(|(partition, topic)| {
+            Kind::of(topic).all(|kind| health.get(&(kind, partition)).is_some_and(Result::is_ok))
+        })
     }
 
-    /// Reports a partition whose streams this node could not serve now.
+    /// Reports an index that this node could not use now.
     #[must_use]
     pub fn problem(&self) -> Option<Problem> {
         let image = self.node.image();
-        self.health.lock().iter().find_map(|(PartitionId { topic, index }, health)| {
+        self.health.lock().iter().find_map(|((kind, partition), health)| {
             let reason = health.as_ref().err()?.to_string();
-            let topic = image.topic_by_id(topic)?.name.clone();
-            Some(Problem::StreamsUnavailable { topic, partition: *index, reason })
+            let topic = image.topic_by_id(&partition.topic)?.name.clone();
+            Some(kind.problem(topic, partition.index, reason))
         })
     }
 }
 
 struct Indexer {
-    streams: Arc<Streams>,
+    indexes: Arc<Indexes>,
     flush_at: Deadline,
     cleanup_at: Deadline,
     log: LogLimiter,
@@ -85,12 +83,13 @@ struct Indexer {
 
 impl Indexer {
     async fn run(mut self) {
-        let mut images = self.streams.node.metadata.watch();
+        let mut images = self.indexes.node.metadata.watch();
         loop {
-            let has_stores =
-                |image: &Arc<Image>| image.topics.values().any(|topic| topic.config.is_store);
-            // Without stores, a pass still runs after the timeout, to delete the rows of old ones.
-            let _ = tokio::time::timeout(CLEANUP_INTERVAL, images.wait_for(has_stores)).await;
+            let needs_indexes = |image: &Arc<Image>| {
+                image.topics.values().any(|topic| Kind::of(topic).next().is_some())
+            };
+            // Otherwise, a pass still runs after the timeout, to delete old rows.
+            let _ = tokio::time::timeout(CLEANUP_INTERVAL, images.wait_for(needs_indexes)).await;
             let Ok((has_more, indexer)) = run_blocking(move || (self.run_pass(), self)).await
             else {
                 return;
@@ -102,19 +101,33 @@ impl Indexer {
         }
     }
 
-    /// Takes one step in each partition, and returns whether work remains.
+    /// Takes one step in each index, and returns whether work remains.
     fn run_pass(&mut self) -> bool {
-        let Streams { node, database, health, .. } = &*self.streams;
-        let copies = local_copies(node);
+        let mut has_more = false;
+        let mut has_copies = false;
+        for kind in Kind::ALL {
+            let copies = local_copies(&self.indexes.node, kind);
+            has_copies |= !copies.is_empty();
+            has_more |= self.step_each(kind, &copies);
+        }
+
+        if let Err(error) = self.maintain(has_copies) {
+            self.warn(&error);
+        }
+        has_more
+    }
+
+    fn step_each(&self, kind: Kind, copies: &Copies) -> bool {
+        let Indexes { node, database, health, .. } = &*self.indexes;
 
         let mut has_more = false;
         let mut total_lag = 0;
-        for (&id, (shard, handle)) in &copies {
+        for (&id, (shard, handle)) in copies {
             if node.is_stopping() {
                 break;
             }
 
-            let result = database.with(id, |index| {
+            let result = database.with(kind, id, |index| {
                 let step_result = index.step(handle, role_of(shard, handle));
                 // The lag counts even if the step has failed.
                 total_lag += index.lag();
@@ -124,46 +137,43 @@ impl Indexer {
                 } else {
                     has_more |= index.prune()?;
                 }
-                if lag > LAG_MAX { Err(StreamsError::Indexing { lag }) } else { Ok(()) }
+                if lag > kind.lag_max() { Err(IndexError::Indexing { lag }) } else { Ok(()) }
             });
 
             match &result {
                 // The partition was just closed or trimmed, which the next pass sees.
-                Err(StreamsError::Route(_)) => continue,
-                Ok(()) | Err(StreamsError::Indexing { .. }) => {}
+                Err(IndexError::Route(_)) => continue,
+                Ok(()) | Err(IndexError::Indexing { .. }) => {}
                 Err(error) => {
-                    self.streams.repair_if_damaged(id, error);
+                    self.indexes.repair_if_damaged(id, error);
                     self.warn(error);
                 }
             }
-            health.lock().insert(id, result);
+            health.lock().insert((kind, id), result);
         }
 
-        health.lock().retain(|id, _| copies.contains_key(id));
-        metrics::set_index_lag(total_lag);
-        if let Err(error) = self.maintain(!copies.is_empty()) {
-            self.warn(&error);
-        }
+        health.lock().retain(|(other, id), _| *other != kind || copies.contains_key(id));
+        metrics::set_lag(kind, total_lag);
         has_more
     }
 
-    fn maintain(&mut self, has_copies: bool) -> Result<(), StreamsError> {
-        let Streams { node, database, callers, .. } = &*self.streams;
+    fn maintain(&mut self, has_copies: bool) -> Result<(), IndexError> {
+        let Indexes { node, database, partition_threads, .. } = &*self.indexes;
         database.restore()?;
 
         if self.cleanup_at.is_past(&node.clock) {
             self.cleanup_at = Deadline::after(&node.clock, CLEANUP_INTERVAL);
-            let in_use = store_partitions(node);
+            let in_use = indexes_in_use(node);
 
-            callers.lock().retain(|id, _| in_use.contains(id));
+            partition_threads.lock().retain(|id, _| in_use.contains(id));
             if in_use.is_empty() {
                 return database.delete();
             }
-            database.retain(|id| in_use.contains(&id))?;
+            database.retain(|kind, id| in_use.contains(&(kind, id)))?;
         }
 
         // Opening takes ten flushes in a row, so it starts before the first partition is open.
-        if !has_copies && !store_partitions(node).is_empty() {
+        if !has_copies && !indexes_in_use(node).is_empty() {
             database.open()?;
         }
 
@@ -176,9 +186,9 @@ impl Indexer {
         Ok(())
     }
 
-    fn warn(&self, error: &StreamsError) {
-        if let Some(suppressed) = self.log.admit(&self.streams.node.clock) {
-            tracing::warn!(%error, suppressed, "cannot index streams; retrying");
+    fn warn(&self, error: &IndexError) {
+        if let Some(suppressed) = self.log.admit(&self.indexes.node.clock) {
+            tracing::warn!(%error, suppressed, "cannot update an index; retrying");
         }
     }
 }
@@ -192,27 +202,28 @@ fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
     if is_leader { Role::Leader } else { Role::Follower }
 }
 
-/// The partitions of stores that are on this node, or that the image assigns to it. The image also
-/// has the partitions of shards that are not open yet.
-fn store_partitions(node: &Node) -> BTreeSet<PartitionId> {
+/// The indexes of the partitions that are on this node, or that the image assigns to it. The image
+/// also has the partitions of shards that are not open yet.
+fn indexes_in_use(node: &Node) -> BTreeSet<IndexId> {
     let image = node.image();
-    let mut partitions: BTreeSet<PartitionId> = local_copies(node).into_keys().collect();
+    let mut in_use = BTreeSet::new();
+    for kind in Kind::ALL {
+        in_use.extend(local_copies(node, kind).into_keys().map(|partition| (kind, partition)));
+    }
     for (shard, _) in image.shards_on(node.id) {
         for (partition, topic) in image.partitions_of(shard) {
-            if topic.config.is_store {
-                partitions.insert(partition);
-            }
+            in_use.extend(Kind::of(topic).map(|kind| (kind, partition)));
         }
     }
-    partitions
+    in_use
 }
 
-/// The partitions of stores on this node. Of the two copies of a moving partition, it prefers an
-/// open one, and then the longer one.
-fn local_copies(node: &Node) -> BTreeMap<PartitionId, (Shard, PartitionHandle)> {
+/// The partitions on this node that can have rows of a kind. Of the two copies of a moving
+/// partition, it prefers an open one, and then the longer one.
+fn local_copies(node: &Node, kind: Kind) -> Copies {
     let image = node.image();
     let mut copies = BTreeMap::new();
-    for topic in image.topics.values().filter(|topic| topic.config.is_store) {
+    for topic in image.topics.values().filter(|topic| kind.applies_to(topic)) {
         for (id, current_shard) in topic.placed() {
             let target_shard = topic.moves.get(&id.index).map(|moving| moving.to);
             let best = [target_shard, Some(current_shard)]

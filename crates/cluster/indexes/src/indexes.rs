@@ -1,0 +1,99 @@
+//! The state that the task and the calls of this crate share.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use quipu_kv::IndexLocation;
+use quipu_node::Node;
+use quipu_node::error::RouteError;
+use quipu_runtime::run_blocking;
+use quipu_types::{Offset, PartitionId};
+use tokio::sync::Semaphore;
+
+use crate::database::Database;
+use crate::error::{IndexError, Result};
+use crate::kind::{IndexId, Kind};
+
+/// Maximum number of blocking threads that lookups use, so that they do not delay
+/// fetches. One partition gets at most [`PARTITION_THREADS_MAX`], so that a slow partition does not
+/// delay the others.
+const THREADS_MAX: usize = 32;
+const PARTITION_THREADS_MAX: usize = 4;
+
+type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
+
+/// The indexes of a node.
+pub struct Indexes {
+    pub(crate) node: Arc<Node>,
+    pub(crate) database: Database,
+    /// The result of the indexer's last step in each index. An error means that the index has
+    /// failed, or is too far behind to serve calls promptly.
+    pub(crate) health: Mutex<BTreeMap<IndexId, Result<()>>>,
+    pub(crate) partition_threads: Mutex<BTreeMap<IndexId, Arc<Semaphore>>>,
+    threads: Arc<Semaphore>,
+    repair: OnceLock<Repair>,
+}
+
+impl Indexes {
+    /// Nothing is indexed in the background until [`Self::start`].
+    #[must_use]
+    pub fn new(node: &Arc<Node>, location: IndexLocation) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            database: Database::new(location),
+            health: Mutex::default(),
+            partition_threads: Mutex::default(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            repair: OnceLock::new(),
+        })
+    }
+
+    /// Sets the callback that requests the repair of a corrupt offset. Only the first call has an
+    /// effect.
+    pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
+        let _ = self.repair.set(Box::new(repair));
+    }
+
+    pub(crate) fn repair_if_damaged(&self, partition: PartitionId, error: &IndexError) {
+        if let IndexError::Corrupt { offset, .. } = error
+            && let Some(repair) = self.repair.get()
+        {
+            repair(partition, *offset);
+        }
+    }
+
+    /// Has the database rebuilt, because a row is wrong. Returns the error for the caller. Blocks.
+    pub fn report_damage(&self, reason: &str) -> IndexError {
+        let damage = IndexError::damaged(reason);
+        self.database.fail(damage.clone());
+        damage
+    }
+
+    /// Runs a job that may wait for the disk. It keeps its permits if the future is dropped.
+    pub async fn run_job<T: Send + 'static>(
+        self: &Arc<Self>,
+        kind: Kind,
+        partition: PartitionId,
+        job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let partition_permit = self.threads_of((kind, partition)).acquire_owned().await;
+        let node_permit = Arc::clone(&self.threads).acquire_owned().await;
+        let indexes = Arc::clone(self);
+        let job = move || {
+            let _permits = (partition_permit, node_permit);
+            job(&indexes)
+        };
+
+        let result = run_blocking(job).await.map_err(|_| RouteError::Stopping)?;
+        if let Err(error) = &result {
+            self.repair_if_damaged(partition, error);
+        }
+        result
+    }
+
+    fn threads_of(&self, id: IndexId) -> Arc<Semaphore> {
+        let new_threads = || Arc::new(Semaphore::new(PARTITION_THREADS_MAX));
+        Arc::clone(self.partition_threads.lock().entry(id).or_insert_with(new_threads))
+    }
+}

@@ -1,0 +1,81 @@
+//! The kinds of rows, and everything in which their indexes differ.
+
+use std::ops::Range;
+
+use quipu_metadata::TopicRecord;
+use quipu_partition::PartitionHandle;
+use quipu_types::health::Problem;
+use quipu_types::{Offset, PartitionId, PartitionIndex, TopicName};
+
+use crate::error::Result;
+use crate::row::{self, Derived, Keys};
+use crate::streams::rows::{self as stream_rows, EventRow};
+
+/// Identifies an index on a node.
+pub(crate) type IndexId = (Kind, PartitionId);
+
+/// A kind of rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The events of a store, by stream and revision or id.
+    Streams,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 1] = [Self::Streams];
+
+    /// The kinds of which the partitions of a topic can have rows.
+    pub fn of(topic: &TopicRecord) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |kind| kind.applies_to(topic))
+    }
+
+    pub(crate) fn applies_to(self, topic: &TopicRecord) -> bool {
+        match self {
+            Self::Streams => topic.config.is_store,
+        }
+    }
+
+    pub(crate) fn keys(self) -> Keys {
+        match self {
+            Self::Streams => Keys::STREAMS,
+        }
+    }
+
+    /// The rows of the first batches in `offsets`: of at least one, and of about `bytes_max`.
+    pub(crate) fn derive(
+        self,
+        handle: &PartitionHandle,
+        offsets: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<Derived> {
+        match self {
+            Self::Streams => stream_rows::derive(handle, offsets, bytes_max),
+        }
+    }
+
+    /// The offset of the record with which a row is trimmed or erased.
+    pub(crate) fn offset_of(self, value: &[u8]) -> Result<Offset> {
+        match self {
+            Self::Streams => Ok(row::decode::<EventRow>(value)?.offset),
+        }
+    }
+
+    /// Maximum number of unindexed records with which a partition counts as healthy.
+    pub(crate) fn lag_max(self) -> u64 {
+        match self {
+            // A call indexes this many itself in a fraction of a second.
+            Self::Streams => 20_000,
+        }
+    }
+
+    pub(crate) fn problem(
+        self,
+        topic: TopicName,
+        partition: PartitionIndex,
+        reason: String,
+    ) -> Problem {
+        match self {
+            Self::Streams => Problem::StreamsUnavailable { topic, partition, reason },
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The rows of a store's events. Byte tables: `docs/formats/indexes.md`.
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_partition::PartitionHandle;
+use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, RecordsIter};
+use quipu_types::stream::{Entry, Head};
+use quipu_types::{Offset, PartitionId};
+use sha2::{Digest, Sha256};
+
+use crate::error::{IndexError, Result};
+use crate::row::{Derived, Keys, Row};
+
+/// The byte after the partition in the key of an event. Persisted; never reuse.
+const HEAD: u8 = 1;
+const REVISION: u8 = 2;
+const ID: u8 = 3;
+const HASH_BYTES: usize = 16;
+
+/// Where an event is, in its partition and in its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EventRow {
+    pub(crate) offset: Offset,
+    pub(crate) head: Head,
+}
+
+impl Row for EventRow {
+    fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::new();
+        bytes.put_u64(self.offset.get());
+        bytes.put_u64(self.head.revision);
+        bytes.put_u8(self.head.is_deleted.into());
+        bytes.freeze()
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let offset = Offset::new(bytes.try_get_u64().ok()?);
+        let revision = bytes.try_get_u64().ok()?;
+        let is_deleted = match bytes {
+            [0] => false,
+            [1] => true,
+            _ => return None,
+        };
+        Some(Self { offset, head: Head { revision, is_deleted } })
+    }
+}
+
+pub(crate) fn derive(
+    handle: &PartitionHandle,
+    offsets: Range<Offset>,
+    bytes_max: usize,
+) -> Result<Derived> {
+    let partition = handle.id();
+    let mut derived = Derived { rows: Vec::new(), end: offsets.start, checksum: 0 };
+
+    for (header, section) in read_batches(handle, offsets.start, bytes_max)? {
+        if header.base_offset >= offsets.end {
+            break;
+        }
+
+        derived.end = header.end_offset();
+        derived.checksum = header.crc;
+        // Skip compressed batches. The leader never compresses the events of a stream, so a
+        // compressed batch has only redriven copies.
+        if header.is_control() || header.codec() != Some(Codec::None) {
+            continue;
+        }
+        for (offset, record) in RecordsIter::new(header, section).flatten() {
+            let Some(Entry { stream, id, head }) = Entry::of(&record) else { break };
+            let value = EventRow { offset, head }.encode();
+            derived.rows.push((revision_key(partition, stream, head.revision), value.clone()));
+            derived.rows.push((id_key(partition, stream, id), value.clone()));
+            // The events of a batch belong to one stream, so the last one is its head.
+            if offset.plus(1) == derived.end {
+                derived.rows.push((head_key(partition, stream), value));
+            }
+        }
+    }
+    Ok(derived)
+}
+
+/// The headers and the records of stored batches, from the one that contains `from`. Blocks.
+pub fn read_batches(
+    handle: &PartitionHandle,
+    from: Offset,
+    bytes_max: usize,
+) -> Result<impl Iterator<Item = (BatchHeader, Bytes)>> {
+    let stored = handle.read(from, bytes_max).map_err(|error| IndexError::of_log(from, &error))?;
+    Ok(stored.into_iter().map(|batch| {
+        let header = BatchHeader::decode(&batch).expect("the log has verified it");
+        (header, batch.slice(HEADER_BYTES..))
+    }))
+}
+
+pub(crate) fn head_key(partition: PartitionId, stream: &[u8]) -> Vec<u8> {
+    Keys::STREAMS.row(partition, &[&[HEAD], &hash(stream, &[])])
+}
+
+pub(crate) fn revision_key(partition: PartitionId, stream: &[u8], revision: u64) -> Vec<u8> {
+    Keys::STREAMS.row(partition, &[&[REVISION], &hash(stream, &[]), &revision.to_be_bytes()])
+}
+
+pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8> {
+    Keys::STREAMS.row(partition, &[&[ID], &hash(stream, id)])
+}
+
+/// The hash that stands for a stream's name and an event's id in a key. Keys must not contain the
+/// names, because RocksDB keeps deleted keys in its files, including those of erased streams.
+fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
+    let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes())
+        .chain_update(stream)
+        .chain_update(id)
+        .finalize();
+    std::array::from_fn(|at| hash[at])
+}
