@@ -91,8 +91,11 @@ def receive(args):
     with cluster_of(args.quipu) as cluster:
         subprocess.run(["go", "build", "-buildvcs=false", "-o", cluster.home / "bin"], cwd=ROOT / "benches/amqp", check=True)
         address, sizes = start_rabbitmq(cluster), [str(args.records), str(args.seconds)]
+        cluster.environment["HANDLERS"] = str(args.handlers)
 
         def quipu(kind: str, topic: str) -> float:
+            if kind == "queue":
+                cluster.quipu("queue", "create", "bench", f"--topic={topic}", "--from=start")
             rate = float(*cluster.run([args.client, kind, topic, *sizes]))
             cluster.quipu(kind, "delete", "bench", "--yes")
             return rate
@@ -165,4 +168,5 @@ def main(about: str, client: str, functions: tuple, sizes: dict[str, int]) -> No
 
 
 if __name__ == "__main__":
-    main(__doc__, "queue_pace", (receive, publish, memory), {"records": 1_000_000, "rabbitmq-records": 50_000})
+    defaults = {"records": 1_000_000, "rabbitmq-records": 50_000, "handlers": 256}
+    main(__doc__, "queue_pace", (receive, publish, memory), defaults)

@@ -1,7 +1,8 @@
 //! The Quipu client of `benches/queues.py`: `queue_pace MODE TOPIC RECORDS SECONDS`.
 //!
 //! `fill` and `delay` publish records. `queue` and `group` run a worker named `bench` until it has
-//! handled the records or the time is over, and print its records per second.
+//! handled the records or the time is over, and print its records per second. The variable
+//! `HANDLERS` is its concurrency.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,7 +13,6 @@ use quipu_client::{Client, Codec, ConsumerBuilder, NewRecord};
 use quipu_worker::Worker;
 
 const RECORD_BYTES: usize = 256;
-const CONCURRENCY: usize = 2_000;
 const HOUR_MS: i64 = 3_600_000;
 
 #[tokio::main]
@@ -54,13 +54,14 @@ async fn work(subscription: ConsumerBuilder, records: u32, time: Duration) -> Re
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
+    let handlers: usize = std::env::var("HANDLERS")?.parse()?;
     let mut started = Instant::now();
     let stop = async {
         handled(1).await;
         started = Instant::now();
         tokio::time::timeout(time, handled(records)).await
     };
-    Worker::new(subscription.concurrency(CONCURRENCY)).run_until(handle, stop).await?;
+    Worker::new(subscription.concurrency(handlers)).run_until(handle, stop).await?;
     let rate = f64::from(HANDLED.load(Ordering::Relaxed)) / started.elapsed().as_secs_f64();
     Ok(writeln!(std::io::stdout(), "{rate}")?)
 }

@@ -52,7 +52,10 @@ async fn crashing_worker() -> Result<()> {
             pending::<()>().await;
         }
         // The records that were received with the poison are in progress when it kills the process.
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        // The first ones are quick, so that the worker also has records locked ahead by then.
+        if scan.offset >= 16 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         println!("\nhandled {}", scan.offset);
         Ok(())
     };

@@ -14,6 +14,7 @@ use crate::metrics::{self, RedriveOutcome};
 
 mod attempt;
 mod group;
+mod lock_ahead;
 mod locks;
 mod nack;
 mod queue;
@@ -87,6 +88,7 @@ const HANDLERS_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// - Each event is locked and settled by itself. The worker renews the lock while the handler runs,
 ///   which needs a thread of the runtime that is not blocked.
+/// - If handlers take less than 25 ms, the worker locks up to 1,000 events ahead of them.
 /// - Events have no order, unless the queue has [`Self::order_by_key`].
 /// - The broker counts the attempts, including those that end in a crash. After two expired locks,
 ///   an event is handled while no other is.
@@ -126,6 +128,7 @@ impl Worker {
     /// For `quipu-workflow`, which concludes from a second delivery that an action may have run.
     ///
     /// - A delivery counts if a stop interrupts its handler.
+    /// - Nothing is locked ahead, because a crash would count deliveries that never started.
     /// - A deleted queue is created again, because a flow skips the tasks that it has finished.
     #[doc(hidden)]
     pub fn for_flow(self) -> Self {

@@ -202,6 +202,7 @@ async fn read_exhausted(client: &Client, receipt: &Receipt, deliveries: u32) -> 
         receipt: receipt.clone(),
         deliveries,
         is_exhausted: true,
+        is_last_delivery: true,
         is_alone: false,
         lock_time: settings.lock,
         dead_letters: settings.dead_letters.into(),

@@ -29,6 +29,8 @@ pub struct Locked {
     /// How often the record has been delivered, from 1. This delivery counts, unless
     /// `is_exhausted`.
     pub deliveries: u32,
+    /// Whether the record becomes a dead letter if this delivery fails.
+    pub is_last_delivery: bool,
     /// Whether the record has no deliveries left. The receiver must then not handle it, but store
     /// its dead letter and ack it.
     pub is_exhausted: bool,
@@ -106,6 +108,7 @@ fn decode(
     response: v1::ReceiveResponse,
 ) -> Vec<Locked> {
     let dead_letters = Arc::from(response.dead_letters);
+    let max_deliveries = response.max_deliveries;
     let records = response.records.into_iter().map(|record| Locked {
         record: Record {
             topic: Arc::clone(topic),
@@ -129,6 +132,7 @@ fn decode(
             lock: record.lock,
         },
         deliveries: record.deliveries,
+        is_last_delivery: max_deliveries.is_some_and(|max| record.deliveries >= max),
         is_exhausted: record.is_exhausted,
         is_alone: record.is_alone,
         lock_time: Duration::from_millis(response.lock_ms.into()),

@@ -86,6 +86,7 @@ pub(crate) fn receive(
         records: records.map(|(delivery, (_, record))| locked(delivery, record)).collect(),
         lock_ms: queue.settings.lock.as_millis().try_into().expect("at most 12 hours"),
         dead_letters: queue.settings.dead_letters.clone(),
+        max_deliveries: queue.settings.max_deliveries,
         has_more: partition.queues.get(queue.id).is_some_and(|entries| entries.ready(now, 1) > 0),
         error: None,
     })

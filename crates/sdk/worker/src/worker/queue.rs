@@ -1,13 +1,13 @@
 //! The work on a queue. The broker counts deliveries and keeps the order, so a worker makes one
 //! attempt per delivery and reports its verdict.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
@@ -16,9 +16,11 @@ use quipu_client::queue::{Locked, Receiver, Settlement};
 use quipu_client::{ConnectionState, ConsumerState, Effect, Error, Result, TimeoutError};
 use quipu_types::queue::SettleOutcome;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::attempt::Attempt;
+use super::lock_ahead::{LockAhead, START_TIMEOUT};
 use super::locks::Locks;
 use super::nack::{Nack, NackAction};
 use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_TIMEOUT, Work};
@@ -41,6 +43,7 @@ pub(super) struct QueueWork<H> {
     concurrency: usize,
     /// One permit for each free handler.
     handlers: Semaphore,
+    ahead: Mutex<LockAhead>,
     /// An open breaker suspends receiving until this time.
     resume_at: Mutex<Instant>,
     /// Set when the handlers have used up their time after a stop.
@@ -59,6 +62,7 @@ where
             work,
             concurrency,
             handlers: Semaphore::new(concurrency),
+            ahead: Mutex::default(),
             resume_at: Mutex::new(Instant::now()),
             aborting: watch::Sender::new(false),
             metrics: Mutex::default(),
@@ -89,7 +93,7 @@ where
 
         let working = async {
             let mut running = InProgress::new();
-            let mut received = Vec::new();
+            let mut received = VecDeque::new();
             let result = tokio::select! {
                 biased;
                 never = reporting => match never {},
@@ -116,25 +120,28 @@ where
         &'a self,
         receiver: &mut Receiver,
         running: &mut InProgress<'a>,
-        received: &mut Vec<Locked>,
+        received: &mut VecDeque<Locked>,
     ) -> Result<Infallible> {
         let needs_handler = |locked: &&Locked| !locked.is_exhausted;
+        let mut ahead = 0;
         loop {
-            while running.len() > (IN_PROGRESS_MAX - 1) * self.concurrency {
+            while running.len() > (IN_PROGRESS_MAX - 1) * self.concurrency + ahead {
                 running.next().await;
             }
 
-            let mut next = pin!(async {
-                let free = self.wait_for_free_handlers().await;
-                Box::pin(receiver.receive(free, Duration::MAX)).await
-            });
-            *received = tokio::select! {
-                biased;
-                records = &mut next => records?,
-                () = drain(running) => next.await?,
-            };
+            let free = beside(running, self.wait_for_free_handlers()).await;
+            let useful_ahead = self.ahead.lock().take(free);
+            ahead = if self.work.is_flow { 0 } else { useful_ahead };
+            let receiving = Box::pin(receiver.receive(free + ahead, Duration::MAX));
+            let records = beside(running, receiving).await?;
+            self.ahead.lock().note_received(&records);
+            received.extend(records);
             for locked in received.iter().filter(needs_handler) {
                 self.locks.hold(locked);
+            }
+
+            if received.iter().any(|locked| locked.is_last_delivery) {
+                beside(running, self.return_surplus(received)).await;
             }
 
             // A record that must be handled alone may crash the process, so all other verdicts must
@@ -143,12 +150,45 @@ where
             if is_alone {
                 drain(running).await;
             }
-            for locked in received.drain(..) {
-                running.push(self.process(locked, self.handlers.try_acquire().ok()).boxed());
-            }
+            self.start_all(running, received).await;
             if is_alone {
                 drain(running).await;
             }
+        }
+    }
+
+    /// Defers the records without a free handler, and waits until that is stored. Otherwise, a crash
+    /// could use the last delivery of a record that never started. Cancel-safe, because a deferral
+    /// may be repeated.
+    async fn return_surplus(&self, received: &mut VecDeque<Locked>) {
+        let free = self.handlers.available_permits();
+        let mut deferrals = Vec::new();
+        for locked in received.iter().skip(free) {
+            let deferral = locked.receipt.defer(Duration::ZERO);
+            deferrals.push(self.locks.settle(deferral, locked.lock_time));
+        }
+        join_all(deferrals).await;
+        received.truncate(free);
+    }
+
+    /// Starts each record when a handler is free, and defers those that wait too long. Cancel-safe.
+    async fn start_all<'a>(
+        &'a self,
+        running: &mut InProgress<'a>,
+        received: &mut VecDeque<Locked>,
+    ) {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while !received.is_empty() {
+            let mut handler = self.handlers.try_acquire().ok();
+            if handler.is_none() && Instant::now() < deadline {
+                let acquiring = timeout_at(deadline, self.handlers.acquire());
+                handler = beside(running, acquiring).await.ok().and_then(|permit| permit.ok());
+            }
+
+            let locked = received.pop_front().expect("it is not empty");
+            // All records share one task. With tokio's budget, only 128 would advance in each turn,
+            // and the others would be polled in vain.
+            running.push(unconstrained(self.process(locked, handler)).boxed());
         }
     }
 
@@ -210,7 +250,9 @@ where
         let result =
             self.work.call(record, *deliveries, dead_letters, Some(receipt), interruption).await;
 
-        metrics.seconds.record(started_at.elapsed().as_secs_f64());
+        let time = started_at.elapsed();
+        self.ahead.lock().note_finished(time, result.is_ok());
+        metrics.seconds.record(time.as_secs_f64());
         let has_failed = result.as_ref().is_err_and(Nack::is_failure);
         metrics.errors.increment(u64::from(has_failed));
         result
@@ -291,6 +333,16 @@ impl<H> Drop for QueueWork<H> {
 /// Waits until no record is in progress. Cancel-safe.
 async fn drain(running: &mut InProgress<'_>) {
     while running.next().await.is_some() {}
+}
+
+/// Awaits `future` while the records in progress continue.
+async fn beside<T>(running: &mut InProgress<'_>, future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    tokio::select! {
+        biased;
+        output = &mut future => output,
+        () = drain(running) => future.await,
+    }
 }
 
 /// Reports the connection of a receiver as the state that a group's member would have. The client's

@@ -129,6 +129,7 @@ async fn receive(call: Call, request: v1::ReceiveRequest) -> Handled<v1::Receive
         records: received.records.into_iter().map(encode_locked_record).collect(),
         lock_ms: millis(received.settings.lock).try_into().unwrap_or(u32::MAX),
         dead_letters: received.settings.dead_letters,
+        max_deliveries: received.settings.max_deliveries,
         has_more: received.has_more,
         error: None,
     })

@@ -9,6 +9,7 @@ use quipu_client::queue::{NewQueue, QueueDescription};
 use quipu_client::{ErrorCode, Start};
 use quipu_events::{Attempt, BusError, Handling, Retries, Running, Service, ServiceError, State};
 use quipu_worker::{Breaker, Worker};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::*;
@@ -108,6 +109,63 @@ async fn only_events_with_a_free_handler_are_locked_and_their_locks_are_renewed(
     assert_eq!(described(&bus).await.sum(|it| it.locked), 2);
     until_unsettled(&bus, 0).await;
     assert_eq!(scores(&bus).await, [1, 1, 1]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_are_locked_ahead_briefly_and_only_if_a_crash_would_not_harm_them() -> Result<()> {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Case {
+        Quick,
+        Slow,
+        Flow,
+        OneDelivery,
+        UnexpectedLastDelivery,
+    }
+
+    for case in
+        [Case::Quick, Case::Slow, Case::Flow, Case::OneDelivery, Case::UnexpectedLastDelivery]
+    {
+        let bus = bus().await;
+        publish(&bus, 0..4).await?;
+        let is_stuck = Arc::new(Notify::new());
+        let shared = (bus.client().queues(), Arc::clone(&is_stuck));
+        // The first event sets the pace, and the second one never finishes.
+        let handler = move |attempt: Attempt| {
+            let (queues, is_stuck) = shared.clone();
+            async move {
+                if attempt.offset > 0 {
+                    is_stuck.notify_one();
+                    pending::<()>().await;
+                } else if case == Case::Slow {
+                    sleep(SECOND).await;
+                } else if case == Case::UnexpectedLastDelivery {
+                    let setting = ("max-deliveries".to_owned(), "1".to_owned());
+                    queues.alter("cases", QUEUE, [setting].into()).await.expect("it is valid");
+                }
+                Ok(())
+            }
+        };
+        let worker = Worker::new(bus.client().subscribe(["cases"]).queue(QUEUE).concurrency(1));
+        let worker = match case {
+            Case::Flow => worker.for_flow(),
+            Case::OneDelivery => worker.retries(Retries::new(1)),
+            Case::Quick | Case::Slow | Case::UnexpectedLastDelivery => worker,
+        };
+
+        let check = async {
+            is_stuck.notified().await;
+            sleep(SECOND / 20).await;
+            let expected = if case == Case::Quick { 2 } else { 1 };
+            assert_eq!(described(&bus).await.sum(|it| it.locked), expected, "{case:?}");
+
+            sleep(SECOND).await;
+            let left = described(&bus).await.partitions.remove(0);
+            let deliveries: u32 = left.oldest.iter().map(|it| it.deliveries).sum();
+            assert_eq!((left.locked, deliveries), (1, 1), "{case:?}");
+        };
+        Box::pin(worker.run_until(handler, check)).await?;
+    }
     Ok(())
 }
 
