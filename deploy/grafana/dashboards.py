@@ -347,6 +347,10 @@ CONSUMERS = Dashboard(
             graph("Deleted before they were settled", [
                 Query(f"sum by (queue, topic) (increase(quipu_queue_lost_total{{{QUEUE}}}{RATE}))", "{{queue}} {{topic}}"),
             ], "Unsettled records that retention or a trim deleted.", width=12, runbooks=["QueueLostData"]),
+            graph("Kept beyond the retention time", [
+                Query(f"sum by (holder, topic) (quipu_retention_held_bytes{{{QUEUE}}})", "{{holder}} {{topic}}"),
+            ], "Retention waits for the unsettled records of these queues.", "bytes", width=24,
+                  runbooks=["RetentionHeld"]),
             graph("Dead letters that could not be stored", [
                 Query(f"sum by (queue, topic) (quipu_queue_unstored_dead_letters{{{QUEUE}}})", "{{queue}} {{topic}}"),
             ], "Their records stay in the queue.", width=24, runbooks=["QueueStuck"]),

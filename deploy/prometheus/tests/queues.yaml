@@ -81,6 +81,27 @@ tests:
         eval_time: 50m
         exp_alerts: []
 
+  - name: 'RetentionHeld: fires after five minutes and clears when the hold ends'
+    interval: 1m
+    input_series:
+      - series: 'quipu_retention_urgent_holds{cluster="a",topic="fees",holder="billing",job="quipu",instance="quipu-1"}'
+        values: '0x9 2x10 0x10'
+    alert_rule_test:
+      - alertname: RetentionHeld
+        eval_time: 14m
+        exp_alerts: []
+      - alertname: RetentionHeld
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: fees, holder: billing}
+            exp_annotations:
+              summary: 'Queue billing keeps retention from deleting records of fees'
+              description: 'In 2 partitions of topic fees, the unsettled records of queue billing have doubled the size, or will be deleted within a day.'
+              runbook_url: https://quipu.example/docs/runbooks/RetentionHeld.md
+      - alertname: RetentionHeld
+        eval_time: 25m
+        exp_alerts: []
+
   - name: 'QueueLostData: a loss before the first scrape of a new leader'
     interval: 1m
     input_series:

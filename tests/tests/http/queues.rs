@@ -85,19 +85,19 @@ pub(super) async fn only_the_holder_of_a_lock_causes_a_dead_letter(plain: &Plain
     own.settle(json!([{"receipt": stale["receipt"], "verdict": "nack", "pause": "0s"}])).await?;
     let held = own.receive("30s").await?;
     let receipt = bare(&held["receipt"]);
+    let too_long = json!([{"receipt": receipt, "verdict": "nack", "pause": "366d"}]);
+    assert_eq!(own.settle(too_long).await?, "INVALID_DELAY");
     let verdicts = json!([
         verdict(&stale, "reject"),
         verdict(&foreign, "reject"),
         {"receipt": receipt.replace("faulty", "fees"), "verdict": "reject"},
         {"receipt": "x", "verdict": "reject"},
         verdict(&held, "drop"),
-        {"receipt": receipt, "verdict": "nack", "pause": "366d"},
         {"receipt": receipt, "verdict": "reject", "error": "no ink", "metadata": {"desk": "7"}},
         verdict(&held, "reject"),
     ]);
     let (results, bad) = (own.settle(verdicts).await?, "INVALID_RECEIPT");
-    let expected =
-        format!("LOCK_LOST UNKNOWN_QUEUE {bad} {bad} MALFORMED INVALID_DELAY dead_letter {bad}");
+    let expected = format!("LOCK_LOST UNKNOWN_QUEUE {bad} {bad} MALFORMED dead_letter {bad}");
     ensure!(results == expected && own.unsettled().await? == 0, "{results}");
     until("the expired lock", WAIT, async || {
         assert_eq!(other.receive("1s").await?, Value::Null);

@@ -107,7 +107,7 @@ async fn a_trim_counts_the_loss_and_the_series_end_with_the_queue() -> Result<()
     // More than is admitted ahead, so that both entries and backlog are lost.
     publish(&client, (0..5_000).map(|_| NewRecord::new(TOPIC, "fee"))).await?;
     client.queues().settle_one(next(&mut receiver).await?.receipt.ack()).await?;
-    client.admin().delete_records(TOPIC, 0, Some(4_990)).await?;
+    client.admin().force_delete_records(TOPIC, 0, Some(4_990)).await?;
     exports(&cluster, "quipu_queue_lost_total", &["queue=\"billing\""], 4_989.0).await?;
     ensure!(next(&mut receiver).await?.receipt.offset == 4_990);
 

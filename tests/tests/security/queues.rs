@@ -150,7 +150,6 @@ async fn lists_show_only_what_is_allowed(site: &Site) -> Result<()> {
         ensure!(queues.iter().map(|it| &it.name).eq(listed), "{queues:?}");
         let states = caller.call(v1::DescribeQueuesRequest::default()).await?.partitions;
         ensure!(states.iter().map(|it| it.queue_id).eq(described), "{states:?}");
-        ensure!(caller.call(list("cases")).await?.delay_max_ms == 3_600_000);
     }
     // The name that the caller may join does not open the queue with another id.
     let other = queue_ref(publisher.call(list("cases")).await?.queues.pop());
@@ -196,13 +195,13 @@ async fn a_kafka_client_feeds_a_queue_and_cannot_compact_its_topic(site: &Site) 
     next(&user, &queue).await?;
     site.set_rules("mailer", &["publish:mail", "alter:mail", "delete:mail"], &[]).await?;
     let mut port = log_in(site, "mailer", &site.token("mailer").await?).await?;
-    for due in [(now_ms() + 3_600_000).to_string(), "soon".to_owned()] {
+    for due in [(now_ms() + 3_600_000).to_string(), "0".to_owned()] {
         let headers = vec![RecordHeader::new("quipu-due", Some(due.into()))];
         let batch = requests::batch_of(Record { headers, ..Record::default() });
         kafka::append(&mut port, "mail", batch.into()).await?;
     }
     let record = next(&user, &queue).await?;
-    ensure!(record.offset == 2 && record.headers[0].value == Some("soon".into()), "{record:?}");
+    ensure!(record.offset == 2 && record.headers[0].value == Some("0".into()), "{record:?}");
     let resources = vec![kafka::change("mail", &[("cleanup.policy", 0, Some("compact"))])];
     let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
     let result = port.call(1, request).await?.responses.remove(0);

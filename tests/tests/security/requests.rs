@@ -96,7 +96,7 @@ pub(super) fn grow(topic: &str) -> v1::AddPartitionsRequest {
 /// Deletes all events.
 pub(super) fn trim(topic: &str) -> v1::DeleteRecordsRequest {
     let target = v1::DeleteRecordsTarget { topic: topic.into(), ..<_>::default() };
-    v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 0 }
+    v1::DeleteRecordsRequest { targets: vec![target], force: false, timeout_ms: 0 }
 }
 
 /// Without names, describes all topics.

@@ -8,7 +8,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, retry
+from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, log, retry
 
 
 class Cause(NamedTuple):
@@ -57,8 +57,13 @@ class Lock:
     def send(self, verdict: str, details: dict[str, Any], timeout: float) -> None:
         body = [{"receipt": self.receipt, "verdict": verdict, **details}]
         (result,) = self.nodes.send("POST", f"{self.path}/settle", json=body, timeout=timeout)["results"]
-        if "error" in result:
-            raise QuipuError(result["error"])
+        if "error" not in result:
+            return
+        error = QuipuError(result["error"])
+        if error.code != "INVALID_DELAY" or "pause" not in details:
+            raise error
+        log.warning("the pause is shortened: %s", error)
+        self.send(verdict, {**details, "pause": f"{error.problem['fields']['limit']}ms"}, timeout)
 
 
 class TypeName(str):

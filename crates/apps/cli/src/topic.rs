@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use indicatif::HumanBytes;
 use quipu_client::framework::leaders;
 use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
-use quipu_insight::{flows, queues};
+use quipu_insight::{flows, queues, retention};
 use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
 
@@ -104,10 +104,11 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 output::note(&format!("alias {name} is removed; its topics are kept"));
                 Ok(())
             }
-            TopicVerb::Trim { name, partition, before, all, yes } => {
+            TopicVerb::Trim { name, partition, before, all, force, yes } => {
                 warn_of(flows::topic_warning(&name));
                 let which = if all { "all" } else { "the oldest" };
-                let queues = if yes { Vec::new() } else { queues_of(&admin, &name).await };
+                let queues =
+                    if yes || !force { Vec::new() } else { queues_of(&admin, &name).await };
                 let affected_queues = queues.iter().filter(|queue| {
                     let status = queue.partitions.iter().find(|it| it.partition == partition);
                     status.is_none_or(|it| it.figures.unsettled > 0)
@@ -118,7 +119,11 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 );
                 confirm(&name, yes, &effect)?;
 
-                let log_start = admin.delete_records(&name, partition, before).await?;
+                let log_start = if force {
+                    admin.force_delete_records(&name, partition, before).await?
+                } else {
+                    admin.delete_records(&name, partition, before).await?
+                };
                 output::note(&format!(
                     "{name}/{partition} starts at offset {log_start}; disk space is freed in whole \
                      segments, after the next checkpoint"
@@ -164,6 +169,7 @@ async fn create(
     match admin.create_topic(topic).await {
         Ok(description) => {
             approval::warn(&description);
+            warn_of(retention::delay_warning(&description));
             if is_dry_run {
                 output::note(&format!("topic {name} could be created"));
                 if global.output == Format::Table {
@@ -193,6 +199,10 @@ async fn alter(
     change: TopicChange,
     yes: bool,
 ) -> anyhow::Result<()> {
+    for warning in Box::pin(retention::warnings_of_change(admin, &change)).await? {
+        warn_of(Some(warning));
+    }
+
     let warning = flows::topic_warning(&change.name);
     if (!yes || warning.is_some()) && admin.deletes_sooner(change.clone()).await? {
         warn_of(warning);

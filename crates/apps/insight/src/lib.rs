@@ -14,6 +14,7 @@ pub mod json;
 pub mod queues;
 pub mod racks;
 pub mod replay;
+pub mod retention;
 pub mod scan;
 pub mod summary;
 pub mod text;

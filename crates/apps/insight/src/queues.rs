@@ -64,6 +64,10 @@ pub struct Figures {
     /// The ready or retrying records whose dead letter could not be stored.
     pub unstored: u64,
     pub lost: u64,
+    /// The bytes beyond `retention-time` that are kept for this queue.
+    pub held_bytes: u64,
+    pub hold_ends_in_ms: Option<u64>,
+    pub is_hold_urgent: bool,
     pub is_full: bool,
     pub awaits_transaction: bool,
     pub oldest_ready_ms: u64,
@@ -212,6 +216,9 @@ impl Figures {
             blocked: sum(|it| it.blocked),
             unstored: sum(|it| it.unstored),
             lost: sum(|it| it.lost),
+            held_bytes: sum(|it| it.held_bytes),
+            hold_ends_in_ms: partitions.iter().filter_map(|it| it.hold_ends_in_ms).min(),
+            is_hold_urgent: partitions.iter().any(|it| it.is_hold_urgent),
             is_full: partitions.iter().any(|it| it.is_full),
             awaits_transaction: partitions.iter().any(|it| it.awaits_transaction),
             oldest_ready_ms: partitions.iter().map(|it| it.oldest_ready_ms).max().unwrap_or(0),

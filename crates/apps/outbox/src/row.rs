@@ -8,17 +8,17 @@ use futures::FutureExt;
 use futures::future::join_all;
 use quipu_client::{Error, ErrorCode, NewRecord, Producer};
 use quipu_types::limits::BATCH_BYTES_MAX;
-use quipu_types::queue::DUE_HEADER;
 use serde_json::Value;
 
 /// The errors that a row's content causes. An operator fixes any other error, such as a missing
 /// topic or permission, in the cluster, and should not have to change rows afterwards.
-const REJECTIONS: [ErrorCode; 8] = [
+const REJECTIONS: [ErrorCode; 9] = [
     ErrorCode::InvalidTopicName,
     ErrorCode::TopicProtected,
     ErrorCode::RecordTooLarge,
     ErrorCode::KeyRequired,
     ErrorCode::InvalidRecord,
+    ErrorCode::InvalidDelay,
     ErrorCode::InvalidStream,
     ErrorCode::InvalidAppend,
     ErrorCode::StreamDeleted,
@@ -135,13 +135,6 @@ fn next_records(
     records
 }
 
-/// Whether a value, read as milliseconds since 1970, is in the years 2001 to 2286. A current time
-/// in seconds or microseconds is far outside that range.
-fn is_time_in_ms(value: &Value) -> bool {
-    let ms = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
-    ms.is_some_and(|it| (1e12..1e13).contains(&it))
-}
-
 impl Row {
     fn into_record(self, topic: &str) -> Result<NewRecord, String> {
         let value = match self.payload {
@@ -157,12 +150,6 @@ impl Row {
         let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
             return Err("the column headers must be a JSON object with strings as values".into());
         };
-        if headers.get(DUE_HEADER).is_some_and(|it| !it.is_null() && !is_time_in_ms(it)) {
-            return Err(format!(
-                "the header {DUE_HEADER} must be in milliseconds since 1970: \
-                 use extract(epoch FROM time) * 1000"
-            ));
-        }
 
         if headers.get("ce_id").is_none_or(Value::is_null) {
             headers.insert("ce_id".to_owned(), self.id.into());

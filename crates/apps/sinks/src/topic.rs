@@ -143,9 +143,9 @@ impl Copier {
 
 /// Whether the event itself is the cause.
 fn is_rejection(error: &Error) -> bool {
-    use ErrorCode::{InvalidRecord, KeyRequired, RecordTooLarge};
+    use ErrorCode::{InvalidDelay, InvalidRecord, KeyRequired, RecordTooLarge};
     matches!(error, Error::Invalid(_))
-        || matches!(error.code(), Some(InvalidRecord | KeyRequired | RecordTooLarge))
+        || matches!(error.code(), Some(InvalidDelay | InvalidRecord | KeyRequired | RecordTooLarge))
 }
 
 /// The credentials of the source cluster are never sent to another cluster.

@@ -96,6 +96,7 @@ error_codes! {
     OffsetOutOfRange = 1501, "OFFSET_OUT_OF_RANGE", "The offset is below the log start or above the end.";
     LogReplaced = 1502, "LOG_REPLACED", "The partition no longer holds the records that the reader has read: the cluster was restored \
          or recovered to an earlier state.";
+    RecordsHeld = 1503, "RECORDS_HELD", "A queue has not settled the records that would be deleted; the error names it.";
     InvalidGroup = 1601, "INVALID_GROUP", "The name of a consumer group or a member violates the naming rules.";
     UnknownGroup = 1602, "UNKNOWN_GROUP", "No consumer group has this name.";
     GroupNotEmpty = 1603, "GROUP_NOT_EMPTY", "The consumer group has members, but the operation requires an empty group.";
@@ -137,7 +138,7 @@ error_codes! {
     LockLost = 1904, "LOCK_LOST", "The lock has ended, or another receiver has the record; nothing changed.";
     TooLate = 1905, "TOO_LATE", "The delayed record cannot be cancelled: it may be delivered, or has been.";
     QueueFull = 1906, "QUEUE_FULL", "The queues of the partition track the maximum number of records.";
-    InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is too long, no queue would obey it, or the record to cancel has no due \
+    InvalidDelay = 1907, "INVALID_DELAY", "The delay or pause is malformed or too long, no queue would obey it, or the record to cancel has no due \
          time.";
     InvalidReceipt = 1908, "INVALID_RECEIPT", "The receipt is malformed; pass it as it was received.";
     QueueDeleted = 1915, "QUEUE_DELETED", "The queue was deleted, and a service does not create it again; use `quipu queue create --from`.";

@@ -1,6 +1,7 @@
 //! Queues: their definitions, the rules for changing them, and the values in their calls. The
 //! cluster's metadata and the test broker both change queues with [`QueueChange::apply`].
 
+mod lifetime;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -8,16 +9,16 @@ mod ticket;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::lifetime::{InvalidDelay, Lifetime, parse_due};
 pub use self::settings::{Order, QueueSettings};
 pub use self::ticket::{TICKET_HEADER, TicketHash, TicketSecret};
 pub use crate::ids::QueueId;
 use crate::limits::{
-    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_DELAY_MAX, TOPIC_DELETED_QUEUES_MAX,
-    TOPIC_QUEUE_STARTS_MAX, TOPIC_QUEUES_MAX,
+    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, TOPIC_DELETED_QUEUES_MAX, TOPIC_QUEUE_STARTS_MAX,
+    TOPIC_QUEUES_MAX,
 };
 use crate::{Offset, OperationError, PartitionIndex};
 
@@ -25,13 +26,6 @@ use crate::{Offset, OperationError, PartitionIndex};
 pub const DUE_HEADER: &str = "quipu-due";
 /// The header that the setting `types` selects by.
 pub const TYPE_HEADER: &str = "ce_type";
-
-/// The longest delay that a record may have in a topic with this `retention-time`. It is at most
-/// half of the retention, so that the other half remains for handling the record.
-#[must_use]
-pub fn delay_max(retention: Option<Duration>) -> Duration {
-    retention.map_or(QUEUE_DELAY_MAX, |time| QUEUE_DELAY_MAX.min(time / 2))
-}
 
 /// Checks the name of a queue. It counts as a group's name in access rules, and has the same form.
 ///
@@ -308,12 +302,29 @@ pub enum QueueError {
     #[error("a queue cannot start at offset {offset} of {topic}/{partition}, which ends at {end}")]
     #[op(OffsetOutOfRange, topic, partition, offset, end)]
     StartBeyondEnd { topic: String, partition: u32, offset: u64, end: u64 },
-    #[error("a pause of {pause_ms} ms is too long: the limit is 365d")]
-    #[op(InvalidDelay, actual = pause_ms, limit = QUEUE_DELAY_MAX.as_millis())]
-    Pause { pause_ms: u64 },
+    #[error(
+        "queue {queue:?} of topic {topic} still needs the records from offset {floor}: delete only \
+         earlier ones, or use `quipu topic trim --force`"
+    )]
+    #[op(RecordsHeld, topic, queue, floor)]
+    Held { topic: String, queue: String, floor: u64 },
+    #[error(
+        "a pause of {pause_ms} ms is too long: the limit is {}, which follows from the topic's \
+         delay-max",
+        crate::print_duration(*.limit_ms)
+    )]
+    #[op(InvalidDelay, actual = pause_ms, limit = limit_ms)]
+    Pause { pause_ms: u64, limit_ms: u64 },
 }
 
 impl QueueError {
+    /// [`Self::Held`], or `None` if `holder` is not among the `queues`.
+    #[must_use]
+    pub fn held(topic: &str, queues: &Queues, holder: QueueId, floor: Offset) -> Option<Self> {
+        let (name, _) = queues.iter().find(|(_, queue)| queue.id == holder)?;
+        Some(Self::Held { topic: topic.to_owned(), queue: name.clone(), floor: floor.get() })
+    }
+
     /// [`Self::Unknown`].
     #[must_use]
     pub fn unknown(topic: &str, queue: &str) -> Self {
@@ -337,13 +348,4 @@ pub fn find<'a>(
         Some(_) => Err(QueueError::Replaced { topic: topic.to_owned(), queue: name.to_owned() }),
         None => Err(QueueError::unknown(topic, name)),
     }
-}
-
-/// Checks the pause of a verdict.
-///
-/// # Errors
-/// [`QueueError::Pause`].
-pub fn checked_pause(pause_ms: u64) -> Result<Duration, QueueError> {
-    let pause = Duration::from_millis(pause_ms);
-    if pause <= QUEUE_DELAY_MAX { Ok(pause) } else { Err(QueueError::Pause { pause_ms }) }
 }

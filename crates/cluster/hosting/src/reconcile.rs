@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use quipu_metadata::Image;
 use quipu_node::{Node, long_poll};
 use quipu_runtime::Deadline;
-use quipu_shard::{PartitionControl, Shard};
+use quipu_shard::{Outcome, PartitionControl, Shard};
 
 use plan::Plan;
 pub use plan::config;
@@ -91,6 +91,7 @@ pub(crate) async fn send_commands(
 
         let Some((command, outcome)) = in_flight.next().await else { break };
         match outcome {
+            Ok(Outcome::Held(_)) => {}
             Ok(_) => applied.push(command),
             Err(error) => {
                 has_failed = true;

@@ -4,6 +4,8 @@
 //! `quipu_partition::retention` defines what may be deleted. Ages are measured with
 //! `Node::trusted_time`. If a consumer group had not read the deleted records, its coordinator
 //! reports this in the group's metrics.
+//!
+//! Deletion by age waits for the partition's floor for a bounded time. Deletion by size never waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use quipu_metadata::{Image, TopicConfig};
 use quipu_node::Node;
 use quipu_node::metrics::DeletionReason;
 use quipu_partition::retention::{Cut, Limits, SealRule};
-use quipu_partition::{PartitionHandle, ReadError};
+use quipu_partition::{Floor, PartitionHandle, ReadError, Wait};
 use quipu_runtime::run_blocking;
 use quipu_shard::{PartitionControl, Shard};
 use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
@@ -72,17 +74,12 @@ async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_sinc
     // If the job is lost, nothing is deleted before the next pass.
     let Ok(actions) = result else { return };
 
-    let commands = actions.iter().map(|(partition, action)| {
-        let partition = *partition;
-        match action {
-            RetentionAction::Trim(cut) => PartitionControl::Trim { partition, to: cut.to },
-            RetentionAction::Seal => PartitionControl::Cut { partition },
-        }
-    });
-    for command in reconcile::send_commands(local, shard, commands.collect()).await {
-        let PartitionControl::Trim { partition, .. } = command else { continue };
+    let commands = commands_for(local, &actions).await;
+    for command in reconcile::send_commands(local, shard, commands).await {
+        let partition = command.partition();
         let topic = image.topic_by_id(&partition.topic);
-        let (Some(topic), Some(RetentionAction::Trim(cut))) = (topic, actions.get(&partition))
+        let (Some(topic), Some(RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut))) =
+            (topic, actions.get(&partition))
         else {
             continue;
         };
@@ -94,9 +91,32 @@ async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_sinc
     }
 }
 
+async fn commands_for(
+    local: &Node,
+    actions: &BTreeMap<PartitionId, RetentionAction>,
+) -> Vec<PartitionControl> {
+    // A stale image could lack a new queue. Without a confirmation, those trims wait for a later pass.
+    let needs_queues = actions.values().any(|it| matches!(it, RetentionAction::TrimUnlessHeld(_)));
+    let is_confirmed = needs_queues && local.confirm_image(local.commit_deadline()).await;
+    let image = local.image();
+
+    let commands = actions.iter().filter_map(|(&partition, action)| match action {
+        RetentionAction::Trim(cut) => Some(PartitionControl::Trim { partition, to: cut.to }),
+        RetentionAction::TrimUnlessHeld(cut) if is_confirmed => {
+            let declared = image.topic_by_id(&partition.topic)?.queue_starts(partition.index);
+            Some(PartitionControl::TrimUnlessHeld { partition, to: cut.to, declared })
+        }
+        RetentionAction::TrimUnlessHeld(_) => None,
+        RetentionAction::Seal => Some(PartitionControl::Cut { partition }),
+    });
+    commands.collect()
+}
+
 /// The retention action for a partition.
 enum RetentionAction {
     Trim(Cut),
+    /// Apply checks the floor again, because a queue may be created or reset in the meantime.
+    TrimUnlessHeld(Cut),
     Seal,
 }
 
@@ -105,6 +125,9 @@ enum RetentionAction {
 struct Rules {
     limits: Limits,
     seal: Option<SealRule>,
+    /// How much longer the records from the floor on are kept.
+    wait_ms: u64,
+    floor: Option<Floor>,
 }
 
 /// The partitions of a shard, with their retention rules.
@@ -113,6 +136,9 @@ fn partitions_with_rules(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, 
     for (partition, topic) in image.served_by(shard.id()) {
         let Some(handle) = shard.partition(partition) else { continue };
         let mut rules = rules(&image.effective(topic));
+        if rules.wait_ms > 0 {
+            rules.floor = handle.floor(&topic.queue_starts(partition.index));
+        }
         if topic.moves.contains_key(&partition.index) {
             // Do not seal segments of a moving partition, because the move determines where its
             // files end.
@@ -138,7 +164,10 @@ fn rules(config: &TopicConfig) -> Rules {
     let has_limit = is_compacted || !limits.is_unlimited();
     let segment_bytes = if has_limit { config.segment_bytes_in_effect() } else { u64::MAX };
     let bytes = segment_bytes.min(limits.bytes.unwrap_or(u64::MAX));
-    Rules { limits, seal: Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms }) }
+    let seal = Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms });
+
+    let wait_ms = config.lifetime().held_ms().unwrap_or(0) - limits.age_ms.unwrap_or(0);
+    Rules { limits, seal, wait_ms, floor: None }
 }
 
 /// The age at which a segment is sealed if it no longer receives writes.
@@ -178,8 +207,15 @@ fn retention_action(
     now: TimestampMs,
     idle_since: Option<TimestampMs>,
 ) -> Result<Option<RetentionAction>, ReadError> {
-    if let Some(cut) = handle.retention_cut(rules.limits, now, idle_since, AGED_SEGMENTS_MAX)? {
-        return Ok(Some(RetentionAction::Trim(cut)));
+    let wait = rules.floor.map(|floor| Wait { floor, extra_ms: rules.wait_ms });
+    if let Some(cut) =
+        handle.retention_cut(rules.limits, wait, now, idle_since, AGED_SEGMENTS_MAX)?
+    {
+        let passes_floor = rules.floor.is_some_and(|floor| floor.offset < cut.to);
+        if rules.wait_ms == 0 || cut.records_by_size > 0 || passes_floor {
+            return Ok(Some(RetentionAction::Trim(cut)));
+        }
+        return Ok(Some(RetentionAction::TrimUnlessHeld(cut)));
     }
     if let Some(rule) = rules.seal
         && handle.wants_seal(rule, now)?

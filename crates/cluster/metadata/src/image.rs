@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quipu_types::queue::Queues;
 use quipu_types::{
-    ClusterId, DirectoryId, FormatLevel, MetadataVersion, MoveId, NodeId, PartitionId,
-    PartitionIndex, ReplicaId, ShardId, TopicId, TopicName,
+    ClusterId, DirectoryId, FormatLevel, MetadataVersion, MoveId, NodeId, Offset, PartitionId,
+    PartitionIndex, QueueId, ReplicaId, ShardId, TopicId, TopicName,
 };
 use serde::{Deserialize, Serialize};
 
@@ -293,6 +293,12 @@ impl TopicRecord {
         (0..)
             .zip(&self.partitions)
             .map(|(index, shard)| (PartitionId::new(self.id, PartitionIndex::new(index)), *shard))
+    }
+
+    /// The topic's queues, each with the offset at which it starts in a partition.
+    #[must_use]
+    pub fn queue_starts(&self, partition: PartitionIndex) -> Vec<(QueueId, Offset)> {
+        self.queues.values().map(|queue| (queue.id, queue.start(partition))).collect()
     }
 
     /// Returns the topic with a different replication factor. The topic's explicit settings are

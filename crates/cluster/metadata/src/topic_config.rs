@@ -13,6 +13,7 @@ mod validation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quipu_types::queue::Lifetime;
 use quipu_types::record::{Codec, TimestampType};
 use quipu_types::{Acks, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,10 @@ pub struct TopicConfig {
     /// `compression`: the codec with which the leader compresses uncompressed batches, LZ4 or
     /// Zstandard.
     pub compression: Option<Codec>,
+    /// `retention-waits`: how long retention waits for unsettled records. Unit: milliseconds.
+    pub retention_waits_ms: u64,
+    /// `delay-max`: the longest delay, where `None` is `auto`. Unit: milliseconds.
+    pub delay_max_ms: Option<u64>,
     /// `kafka-texts`: see [`Self::kafka_text`].
     pub kafka_texts: Option<Arc<KafkaChange>>,
 }
@@ -144,6 +149,8 @@ impl TopicConfig {
             event_types: None,
             is_store: false,
             compression: None,
+            retention_waits_ms: 7 * setting::DAY_MS,
+            delay_max_ms: None,
             kafka_texts: None,
         }
     }
@@ -180,6 +187,8 @@ impl TopicConfig {
             Setting::EventTypes(types) => self.event_types.clone_from(types),
             Setting::Streams(is_on) => self.is_store = *is_on,
             Setting::Compression(codec) => self.compression = *codec,
+            Setting::RetentionWaits(ms) => self.retention_waits_ms = *ms,
+            Setting::DelayMax(ms) => self.delay_max_ms = *ms,
             Setting::KafkaTexts(change) => self.change_kafka_texts(change),
         }
     }
@@ -217,6 +226,16 @@ impl TopicConfig {
         self.segment_bytes
     }
 
+    /// How long records may wait in queues. Policies affect it, so call it on the effective settings.
+    #[must_use]
+    pub const fn lifetime(&self) -> Lifetime {
+        Lifetime {
+            retention_ms: if self.cleanup.is_deleted() { self.retention_ms } else { None },
+            delay_max_ms: self.delay_max_ms,
+            waits_ms: self.retention_waits_ms,
+        }
+    }
+
     /// The current value of one setting. A key that only policies have gets a placeholder.
     #[must_use]
     pub fn get(&self, key: ConfigKey) -> Setting {
@@ -243,6 +262,8 @@ impl TopicConfig {
             ConfigKey::EventTypes => Setting::EventTypes(self.event_types.clone()),
             ConfigKey::Streams => Setting::Streams(self.is_store),
             ConfigKey::Compression => Setting::Compression(self.compression),
+            ConfigKey::RetentionWaits => Setting::RetentionWaits(self.retention_waits_ms),
+            ConfigKey::DelayMax => Setting::DelayMax(self.delay_max_ms),
             ConfigKey::KafkaTexts => {
                 Setting::KafkaTexts(self.kafka_texts.as_deref().cloned().unwrap_or_default())
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quipu_delivery::{EntryState, EntryView, Summary};
 use quipu_metadata::TopicRecord;
+use quipu_partition::Held;
 use quipu_types::queue::QueueRecord;
 use quipu_types::{PartitionIndex, QueueId};
 
@@ -29,6 +30,8 @@ pub struct DescribedPartition {
     pub summary: Summary,
     /// The backlog starts with a record of an open transaction.
     pub awaits_transaction: bool,
+    /// What retention keeps because of this queue.
+    pub held: Option<Held>,
     /// The time since a receiver last waited or received at this node, if one has.
     pub idle: Option<Duration>,
     /// The entries with the lowest offsets, each with its holder if this leader granted the lock.
@@ -95,6 +98,7 @@ impl Queues {
                 partition: partition.index,
                 summary,
                 awaits_transaction: summary.backlog > 0 && summary.cursor >= last_stable,
+                held: handle.held().filter(|held| held.holder == id),
                 idle,
                 oldest,
             });

@@ -43,6 +43,16 @@ const LOST: Metric = Metric {
     help: "Records that were deleted before they were settled while this node led their partition, \
            by topic and queue.",
 };
+const HELD: Metric = Metric {
+    name: "quipu_retention_held_bytes",
+    help: "Bytes beyond their retention time that are kept for unsettled records, in the \
+           partitions that this node leads, by topic and holder.",
+};
+const URGENT: Metric = Metric {
+    name: "quipu_retention_urgent_holds",
+    help: "Partitions that this node leads in which a hold on retention ends within a day or has \
+           doubled the size, by topic and holder.",
+};
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
@@ -51,6 +61,8 @@ pub fn describe() {
     describe_gauge!(FULL.name, Unit::Count, FULL.help);
     describe_gauge!(UNSTORED.name, Unit::Count, UNSTORED.help);
     describe_counter!(LOST.name, Unit::Count, LOST.help);
+    describe_gauge!(HELD.name, Unit::Bytes, HELD.help);
+    describe_gauge!(URGENT.name, Unit::Count, URGENT.help);
 }
 
 impl Queues {
@@ -93,6 +105,11 @@ impl Queues {
                 add(FULL, &labels, sum(|it| it.is_full.into()));
                 add(UNSTORED, &labels, sum(|it| it.unstored));
                 add(LOST, &labels, self.activity(queue.id).lost.load(Ordering::Relaxed) as f64);
+
+                let holds = || partitions.iter().filter_map(|it| it.held);
+                let labels = format!("topic=\"{}\",holder=\"{name}\"", topic.name);
+                add(HELD, &labels, holds().map(|it| it.bytes).sum::<u64>() as f64);
+                add(URGENT, &labels, holds().filter(|it| it.is_urgent).count() as f64);
             }
         }
 

@@ -1,14 +1,17 @@
 //! The calls by which a record leaves a queue.
 
+use std::time::Duration;
+
 use quipu_delivery::{Command, Reply, Settlement};
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::ControlError;
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
-use quipu_types::queue::{SettleOutcome, checked_pause};
+use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict};
 use quipu_types::{Offset, PartitionId, PartitionIndex};
 
 use crate::error::{QueueError, check_bounds};
+use crate::led::LedPartition;
 use crate::queues::{QueueRef, Queues};
 use crate::reader::NO_READ_AHEAD;
 
@@ -25,11 +28,10 @@ impl Queues {
         deadline: Deadline,
     ) -> Result<Vec<SettleOutcome>, QueueError> {
         check_bounds("the number of settlements", settlements.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
-        checked_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
 
         let (led, queue) = self.route(queue, partition, deadline).await?;
         let now = self.node.cluster_time();
-        let rules = led.rules(&queue.settings);
+        let rules = led.rules(&limit_pauses(&led, &queue.settings, &settlements)?);
         let command = Command::Settle { queue: queue.id, now, rules, settlements };
 
         let Reply::Settled(outcomes) = led.propose(command, deadline).await? else {
@@ -94,4 +96,22 @@ impl Queues {
             Reply::Received(_) | Reply::Settled(_) => Err(ControlError::Reply.into()),
         }
     }
+}
+
+/// Rejects a pause that could outlast its record. Returns the settings with the same limit on the
+/// queue's own pauses, because the topic may have changed since they were set.
+fn limit_pauses(
+    led: &LedPartition,
+    settings: &QueueSettings,
+    settlements: &[Settlement],
+) -> Result<QueueSettings, QueueError> {
+    let mut settings = settings.clone();
+    if settlements.iter().any(|it| it.verdict == Verdict::Nack || it.pause_ms.is_some()) {
+        let lifetime = led.node.image().effective(&led.topic.borrow()).lifetime();
+        lifetime.check_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
+
+        let limit = Duration::from_millis(lifetime.pause_limit_ms());
+        settings.longest_pause = settings.longest_pause.min(limit);
+    }
+    Ok(settings)
 }

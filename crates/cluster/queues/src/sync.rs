@@ -45,8 +45,7 @@ fn queues_to_sync(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
     let image = led.node.image();
     let partition = led.handle.id();
     let topic = image.topic_by_id(&partition.topic)?;
-    let mut queues: Vec<_> =
-        topic.queues.values().map(|queue| (queue.id, queue.start(partition.index))).collect();
+    let mut queues = topic.queue_starts(partition.index);
     queues.sort_unstable();
 
     let is_in_sync = led.state().ids().eq(queues.iter().map(|(id, _)| *id));

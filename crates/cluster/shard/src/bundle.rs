@@ -10,7 +10,8 @@ use quipu_partition::{PartitionCheckpoint, Slot, SlotCheck};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::transaction::ParticipantCommand;
 use quipu_types::{
-    LeaderEpoch, MoveId, Offset, PartitionId, PartitionIndex, Progress, TimestampMs, TopicId,
+    LeaderEpoch, MoveId, Offset, PartitionId, PartitionIndex, Progress, QueueId, TimestampMs,
+    TopicId,
 };
 
 #[cfg(test)]
@@ -36,6 +37,7 @@ mod tag {
     pub(super) const ADOPT: u8 = 9;
     pub(super) const CUT: u8 = 10;
     pub(super) const TAKE_OVER: u8 = 11;
+    pub(super) const TRIM_UNLESS_HELD: u8 = 12;
     pub(super) const GROUP: u8 = 16;
     pub(super) const QUEUE: u8 = 17;
     pub(super) const APPEND_IF: u8 = 18;
@@ -57,6 +59,8 @@ const OPEN_BYTES: usize = EPOCH_BYTES + CONFIG_BYTES;
 const RECEIVE_BYTES: usize = MOVE_ID_BYTES + 1 + CONFIG_BYTES;
 /// Bytes of a `TakeOver` command's body: the move, the log start and the high watermark.
 const TAKE_OVER_BYTES: usize = MOVE_ID_BYTES + 2 * OFFSET_BYTES;
+/// Bytes of each queue in a `TrimUnlessHeld` command: its id and its start offset.
+const DECLARED_BYTES: usize = 8 + OFFSET_BYTES;
 /// Bytes of an `AppendIf` command's body before its batch.
 const APPEND_IF_BYTES: usize = 12;
 /// Bytes of an `Import` command's body before its batch.
@@ -158,6 +162,15 @@ pub enum PartitionControl {
         partition: PartitionId,
         /// The first offset to keep; at most the high watermark.
         to: Offset,
+    },
+    /// Like `Trim`, but changes nothing if `to` is above the partition's floor.
+    TrimUnlessHeld {
+        /// The partition.
+        partition: PartitionId,
+        /// The first offset to keep.
+        to: Offset,
+        /// The queues in the metadata with their start offsets. The partition may still lack some.
+        declared: Vec<(QueueId, Offset)>,
     },
     /// Host an incoming partition, hidden until it is adopted. It replaces a sealed copy that an
     /// earlier move left behind.
@@ -392,6 +405,7 @@ impl Command {
             tag::OPEN
             | tag::CLOSE
             | tag::TRIM
+            | tag::TRIM_UNLESS_HELD
             | tag::RECEIVE
             | tag::SEAL
             | tag::UNSEAL
@@ -419,6 +433,7 @@ impl PartitionControl {
             Self::Open { partition, .. }
             | Self::Close { partition, .. }
             | Self::Trim { partition, .. }
+            | Self::TrimUnlessHeld { partition, .. }
             | Self::Receive { partition, .. }
             | Self::Cut { partition }
             | Self::TakeOver { partition, .. }
@@ -433,6 +448,7 @@ impl PartitionControl {
             Self::Open { .. } => tag::OPEN,
             Self::Close { .. } => tag::CLOSE,
             Self::Trim { .. } => tag::TRIM,
+            Self::TrimUnlessHeld { .. } => tag::TRIM_UNLESS_HELD,
             Self::Receive { .. } => tag::RECEIVE,
             Self::Cut { .. } => tag::CUT,
             Self::TakeOver { .. } => tag::TAKE_OVER,
@@ -450,6 +466,7 @@ impl PartitionControl {
                 MOVE_ID_BYTES
             }
             Self::Trim { .. } => OFFSET_BYTES,
+            Self::TrimUnlessHeld { declared, .. } => OFFSET_BYTES + declared.len() * DECLARED_BYTES,
             Self::Receive { .. } => RECEIVE_BYTES,
             Self::TakeOver { .. } => TAKE_OVER_BYTES,
             Self::Adopt { state, .. } => ADOPT_BYTES + state.len(),
@@ -467,6 +484,13 @@ impl PartitionControl {
             | Self::Seal { by, .. }
             | Self::Unseal { by, .. } => into.put_u64(by.get()),
             Self::Trim { to, .. } => into.put_u64(to.get()),
+            Self::TrimUnlessHeld { to, declared, .. } => {
+                into.put_u64(to.get());
+                for (queue, start) in declared {
+                    into.put_u64(queue.get());
+                    into.put_u64(start.get());
+                }
+            }
             Self::Receive { by, is_restart, config, .. } => {
                 into.put_u64(by.get());
                 into.put_u8(u8::from(*is_restart));
@@ -499,6 +523,14 @@ impl PartitionControl {
             }
             (tag::TRIM, OFFSET_BYTES) => {
                 Ok(Self::Trim { partition, to: Offset::new(body.get_u64()) })
+            }
+            (tag::TRIM_UNLESS_HELD, length) if length % DECLARED_BYTES == OFFSET_BYTES => {
+                let to = Offset::new(body.get_u64());
+                let mut declared = Vec::new();
+                while body.has_remaining() {
+                    declared.push((QueueId::new(body.get_u64()), Offset::new(body.get_u64())));
+                }
+                Ok(Self::TrimUnlessHeld { partition, to, declared })
             }
             (tag::RECEIVE, RECEIVE_BYTES) => Ok(Self::Receive {
                 partition,

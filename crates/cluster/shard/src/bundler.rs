@@ -479,6 +479,7 @@ fn append_result(
         | Outcome::Transaction { .. }
         | Outcome::Imported(_)
         | Outcome::Cut(_)
+        | Outcome::Held(_)
         | Outcome::Sealed { .. }
         | Outcome::Misplaced => {
             // Only a bug leads here. The entry is committed, but its effect is unknown.

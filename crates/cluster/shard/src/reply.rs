@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quipu_consensus::encoding::Payload;
-use quipu_partition::{AppendRefused, Appended};
+use quipu_partition::{AppendRefused, Appended, Floor};
 use quipu_types::{LeaderEpoch, Progress};
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +52,8 @@ pub enum Outcome {
     /// The partition is hosted, but not in the stage that the command expects, because another
     /// command was applied first.
     Misplaced,
+    /// Nothing was trimmed, because the records are still needed.
+    Held(Floor),
 }
 
 /// Bytes cannot be decoded as a reply.
@@ -93,7 +95,7 @@ mod opaque {
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::{Offset, ProducerEpoch, Sequence, TimestampMs};
+    use quipu_types::{Offset, ProducerEpoch, QueueId, Sequence, TimestampMs};
 
     use super::*;
 
@@ -127,6 +129,7 @@ mod tests {
             Outcome::Group(Bytes::from_static(b"{}")),
             Outcome::Sealed { epoch: LeaderEpoch::new(3), state: Bytes::from_static(b"state") },
             Outcome::Misplaced,
+            Outcome::Held(Floor { offset: Offset::new(5), holder: QueueId::new(7) }),
         ]
     }
 
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn every_outcome_has_the_documented_layout() {
-        let expected: [&[u8]; 19] = [
+        let expected: [&[u8]; 20] = [
             &[0, 42, 7, 44, 1, 1],
             &[1, 0, 6, 1],
             &[1, 1, 18],
@@ -176,6 +179,7 @@ mod tests {
             b"\x06\x02{}",
             b"\x0B\x06\x05state",
             &[12],
+            &[13, 5, 7],
         ];
         let found: Vec<Bytes> = every_outcome().iter().map(Payload::encode).collect();
         assert_eq!(found, expected);

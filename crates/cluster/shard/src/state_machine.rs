@@ -369,10 +369,18 @@ impl ShardStateMachine {
             PartitionControl::Adopt { partition, by, epoch_after, ref state } => {
                 self.apply_adopt(id, partition, by, epoch_after, state)
             }
-            PartitionControl::Trim { partition, to } => {
+            PartitionControl::Trim { partition, to }
+            | PartitionControl::TrimUnlessHeld { partition, to, .. } => {
                 let Some(hosted) = self.served_partition_mut(partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
+                if let PartitionControl::TrimUnlessHeld { declared, .. } = control
+                    && let Some(floor) = hosted.partition.floor(declared)
+                    && floor.offset < to
+                {
+                    return Ok(Outcome::Held(floor));
+                }
+
                 let progress = hosted
                     .partition
                     .apply_trim(to)

@@ -142,7 +142,8 @@ impl Tally {
             }
             PartitionControl::Cut { .. }
             | PartitionControl::TakeOver { .. }
-            | PartitionControl::Trim { .. } => {}
+            | PartitionControl::Trim { .. }
+            | PartitionControl::TrimUnlessHeld { .. } => {}
         }
     }
 

@@ -30,11 +30,7 @@ pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
 /// The due time of a record, rounded up. A header that is not a number is ignored.
 #[must_use]
 pub fn due(record: &Record) -> Option<TimestampMs> {
-    // Parse a float, because SQL and scripts may write the time with a fraction or an exponent.
-    let ms =
-        header_text(record, DUE_HEADER)?.trim().parse::<f64>().ok().filter(|ms| ms.is_finite())?;
-    #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
-    Some(TimestampMs::new(ms.ceil() as i64))
+    quipu_types::queue::parse_due(record.header(DUE_HEADER)??)
 }
 
 fn header_text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {

@@ -42,6 +42,12 @@ impl Queue {
         self.cursor
     }
 
+    /// The lowest offset that the queue still needs.
+    #[must_use]
+    pub fn floor(&self) -> Offset {
+        self.entries.all().keys().next().copied().unwrap_or(self.cursor)
+    }
+
     /// The number of records that were trimmed before they were settled or skipped.
     #[must_use]
     pub fn lost(&self) -> u64 {

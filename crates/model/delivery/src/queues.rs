@@ -100,6 +100,12 @@ impl Queues {
         Some(Reply::Done)
     }
 
+    /// The lowest floor, and the queue that has it.
+    #[must_use]
+    pub fn floor(&self) -> Option<(Offset, QueueId)> {
+        self.by_id.iter().map(|(id, queue)| (queue.floor(), *id)).min()
+    }
+
     /// Removes the records below a new log start, and counts the unsettled ones as lost.
     pub fn trim(&mut self, log_start: Offset) {
         for queue in self.by_id.values_mut() {

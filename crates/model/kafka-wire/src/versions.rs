@@ -145,7 +145,7 @@ apis! {
     ];
     DeleteRecords = 21, "kafka_delete_records", versions 0..=2, flexible 2, errors [
         OffsetOutOfRange, UnknownTopicOrPartition, NotLeaderOrFollower, RequestTimedOut,
-        TopicAuthorizationFailed,
+        TopicAuthorizationFailed, PolicyViolation,
     ];
     InitProducerId = 22, "kafka_init_producer_id", versions 0..=5, flexible 2, errors [
         CoordinatorLoadInProgress, CoordinatorNotAvailable, NotCoordinator,

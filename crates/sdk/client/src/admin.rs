@@ -214,12 +214,37 @@ impl Admin {
     /// start.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `OFFSET_OUT_OF_RANGE`.
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `OFFSET_OUT_OF_RANGE`; `RECORDS_HELD` if a queue has
+    /// not settled all of them.
     pub async fn delete_records(
         &self,
         topic: &str,
         partition: u32,
         before: Option<u64>,
+    ) -> Result<u64> {
+        self.trim(topic, partition, before, false).await
+    }
+
+    /// Like [`Self::delete_records`], but also removes unsettled records, which their queues count
+    /// as lost.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `OFFSET_OUT_OF_RANGE`.
+    pub async fn force_delete_records(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: Option<u64>,
+    ) -> Result<u64> {
+        self.trim(topic, partition, before, true).await
+    }
+
+    async fn trim(
+        &self,
+        topic: &str,
+        partition: u32,
+        before: Option<u64>,
+        force: bool,
     ) -> Result<u64> {
         // With an explicit offset the call is idempotent, because the log start only grows.
         // Deleting all records is not idempotent: a retry would also delete the records that were
@@ -229,7 +254,7 @@ impl Admin {
         let call = Call::new(action, Target::Any, is_repeatable);
         let target =
             v1::DeleteRecordsTarget { topic: topic.to_owned(), partition, before_offset: before };
-        let request = v1::DeleteRecordsRequest { targets: vec![target], ..<_>::default() };
+        let request = v1::DeleteRecordsRequest { targets: vec![target], force, ..<_>::default() };
 
         let (response, from) = self.shared.retry(&call, request).await?;
 

@@ -316,6 +316,7 @@ impl Error {
             matches!(
                 code,
                 ErrorCode::TopicExists
+                    | ErrorCode::RecordsHeld
                     | ErrorCode::GroupNotEmpty
                     | ErrorCode::QueueConflict
                     | ErrorCode::QueueDeleted

@@ -19,8 +19,8 @@ impl Publish {
     /// and streams see it immediately. The ticket is for [`Bus::cancel`], and can be stored as text.
     ///
     /// # Errors
-    /// As [`Publish`]. Nothing is published if the topic has no queue, or if the delay exceeds one
-    /// year or half of the topic's `retention-time`.
+    /// As [`Publish`]. Nothing is published if the topic has no queue, or if the delay exceeds the
+    /// topic's `delay-max`.
     pub async fn after(self, delay: Duration) -> Result<Ticket, BusError> {
         Box::pin(self.delay(delay.into())).await
     }

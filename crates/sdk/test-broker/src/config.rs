@@ -1,16 +1,16 @@
 //! The settings of a topic.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quipu_proto::v1;
+use quipu_types::queue::Lifetime;
 use quipu_types::record::TimestampType;
 use quipu_types::{ByteCount, ErrorCode, limits};
 
 use crate::refusal::{Refusal, Result};
 
 /// Every setting with its default on a cluster of three nodes.
-const DEFAULTS: [(&str, &str); 18] = [
+const DEFAULTS: [(&str, &str); 20] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
     ("max-batch-bytes", "1048588B"),
@@ -29,6 +29,8 @@ const DEFAULTS: [(&str, &str); 18] = [
     ("timestamp-ahead-max", "1h"),
     ("streams", "off"),
     ("compression", "producer"),
+    ("retention-waits", "7d"),
+    ("delay-max", "auto"),
 ];
 /// The settings that a store gets unless the request has them.
 const STORE_DEFAULTS: [(&str, &str); 4] = [
@@ -121,14 +123,11 @@ impl Config {
         Ok(value.to_owned())
     }
 
-    /// The age at which a node would delete records.
-    pub(crate) fn retention(&self) -> Option<Duration> {
-        let deletes =
-            self.explicit_values.get("cleanup-policy").is_none_or(|it| it.contains("delete"));
-        if !deletes {
-            return None;
-        }
-        quipu_types::parse_duration(self.explicit_values.get("retention-time")?)
+    pub(crate) fn lifetime(&self) -> Lifetime {
+        Lifetime::from_texts(|key| {
+            let (_, default) = DEFAULTS.into_iter().find(|(known, _)| *known == key)?;
+            Some(self.explicit_values.get(key).map_or(default, String::as_str))
+        })
     }
 
     pub(crate) fn entries(&self) -> Vec<v1::ConfigEntry> {

@@ -12,7 +12,7 @@
 //!   It does not parse a schema, check its compatibility, or validate records.
 //! - It is one node without access control. It keeps every record until the record is deleted on
 //!   request: the settings for retention, segments, compaction and replicas are accepted without
-//!   validation and have no effect, except that `retention-time` limits delays. The description of a
+//!   validation and have no effect, except that they limit delays and pauses. The description of a
 //!   queue has no holders and no idle time.
 //! - Must not know: storage, replication. Groups and queues use the state machines of a real node.
 //! - Invariant: every case in `tests/conformance.rs` passes on this broker and on a cluster.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quipu_delivery::{Command, Queues, Reply};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{
-    ErrorCode, LeaderEpoch, Offset, ProducerId, Progress, Sequence, TimestampMs, limits,
+    ErrorCode, LeaderEpoch, Offset, ProducerId, Progress, QueueId, Sequence, TimestampMs, limits,
 };
 
 use crate::refusal::{Refusal, Result};
@@ -168,6 +168,14 @@ impl Partition {
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
         let log = Progress::new(Offset::new(self.log_start), Offset::new(self.high_watermark));
         self.queues.apply(command, log)
+    }
+
+    /// The lowest floor and its queue, if [`Self::trim`] would pass it.
+    pub(crate) fn floor_below(&self, before: Option<u64>) -> Option<(Offset, QueueId)> {
+        let before = before.unwrap_or(self.high_watermark);
+        self.queues
+            .floor()
+            .filter(|(floor, _)| floor.get() < before && before <= self.high_watermark)
     }
 
     /// Deletes the records below `before`, or all records. Returns the new log start.

@@ -8,7 +8,7 @@ use quipu_client::framework::wall;
 use quipu_proto::v1;
 use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
 use quipu_types::stream::StreamError;
-use quipu_types::{ErrorCode, OperationError, dead_letters, limits};
+use quipu_types::{ErrorCode, OperationError, TimestampMs, dead_letters, limits};
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
@@ -25,22 +25,25 @@ pub(crate) fn serve(
         .map_ok(move |request| {
             shared.change(|state| {
                 state.produce_requests += 1;
-                append_all(&mut state.topics, request)
+                append_all(&mut state.topics, request, state.clock.now())
             })
         })
         .boxed()
 }
 
-fn append_all(topics: &mut Topics, request: v1::ProduceRequest) -> v1::ProduceResponse {
+fn append_all(
+    topics: &mut Topics,
+    request: v1::ProduceRequest,
+    now: TimestampMs,
+) -> v1::ProduceResponse {
     let requested_acks = request.acks();
     let acks =
         if requested_acks == v1::Acks::Unspecified { v1::Acks::Quorum } else { requested_acks };
 
     let mut results = Vec::new();
     for batch in request.batches {
-        let result = append(topics, &batch, acks).unwrap_or_else(|refusal| v1::ProduceResult {
-            error: Some(refusal.into()),
-            ..Default::default()
+        let result = append(topics, &batch, acks, now).unwrap_or_else(|refusal| {
+            v1::ProduceResult { error: Some(refusal.into()), ..Default::default() }
         });
         results.push(v1::ProduceResult {
             topic_id: batch.topic_id,
@@ -55,6 +58,7 @@ fn append(
     topics: &mut Topics,
     wire_batch: &v1::ProduceBatch,
     acks: v1::Acks,
+    now: TimestampMs,
 ) -> Result<v1::ProduceResult> {
     let batch = ValidatedBatch::parse(wire_batch.records.clone()).map_err(invalid)?;
     let topic = topics.get_mut(parse_id(&wire_batch.topic_id)?)?;
@@ -62,6 +66,12 @@ fn append(
     let batch = check_records(batch, &topic.config)?;
     if topic.config.is_store && !is_redriven(&batch) {
         return Err(StreamError::StreamsOnly { topic: topic.name.to_string() }.into());
+    }
+
+    let record_errors = invalid_delays(&batch, &topic.config, now);
+    if let Some(first) = record_errors.first() {
+        let error = Some(Refusal::new(ErrorCode::InvalidDelay, &first.message).into());
+        return Ok(v1::ProduceResult { error, record_errors, ..Default::default() });
     }
 
     let partition = topic.partition_mut(wire_batch.partition)?;
@@ -126,6 +136,22 @@ fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatc
         return Err(Refusal::new(ErrorCode::KeyRequired, message).field("record", index));
     }
     Ok(if has_leader_time { batch.with_log_append_time(now) } else { batch })
+}
+
+/// The records of a valid batch whose due time or ticket the topic rejects.
+pub(crate) fn invalid_delays(
+    batch: &ValidatedBatch,
+    config: &Config,
+    now: TimestampMs,
+) -> Vec<v1::RecordError> {
+    let lifetime = config.lifetime();
+    let records = quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX)
+        .expect("the batch is valid");
+    let errors = records.flatten().zip(0..).filter_map(|((_, record), index)| {
+        let message = lifetime.check_delay(&record, now).err()?.to_string();
+        Some(v1::RecordError { index, message, ..Default::default() })
+    });
+    errors.collect()
 }
 
 fn is_redriven(batch: &ValidatedBatch) -> bool {

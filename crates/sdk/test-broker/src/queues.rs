@@ -5,7 +5,7 @@ pub(crate) mod records;
 use std::collections::BTreeMap;
 
 use quipu_proto::v1;
-use quipu_types::queue::{self, QueueChange, QueueError, QueueId, QueueRecord, QueueTopic};
+use quipu_types::queue::{QueueChange, QueueError, QueueId, QueueRecord, QueueTopic};
 use quipu_types::{Offset, TimestampMs};
 
 use crate::partition::Partition;
@@ -141,10 +141,7 @@ pub(crate) fn list(
 ) -> Result<v1::ListQueuesResponse> {
     let queues =
         select(state, &request.topic, &request.name)?.into_iter().map(definition).collect();
-    let retention =
-        state.topics.named(&request.topic).ok().and_then(|topic| topic.config.retention());
-    let delay_max_ms = queue::delay_max(retention).as_millis().try_into().expect("at most a year");
-    Ok(v1::ListQueuesResponse { queues, delay_max_ms, error: None })
+    Ok(v1::ListQueuesResponse { queues, error: None })
 }
 
 pub(crate) fn describe(
@@ -201,6 +198,9 @@ fn describe_partition(
         lost: summary.lost,
         is_full: summary.is_full,
         awaits_transaction: false,
+        held_bytes: 0,
+        hold_ends_in_ms: None,
+        is_hold_urgent: false,
         oldest_ready_ms: summary.oldest_ready_ms,
         idle_ms: None,
         oldest: oldest.collect(),

@@ -1,14 +1,14 @@
 //! The service `Streams`.
 
 use quipu_proto::v1;
-use quipu_types::Offset;
 use quipu_types::record::Record;
 use quipu_types::stream::{
     Appended, Entry, Head, Page, StreamError, Write, check_place, page_bytes_max,
 };
+use quipu_types::{ErrorCode, Offset};
 
-use crate::produce::check_limits;
-use crate::refusal::Result;
+use crate::produce::{check_limits, invalid_delays};
+use crate::refusal::{Refusal, Result};
 use crate::state::State;
 use crate::topics::{Topic, parse_id};
 
@@ -80,6 +80,9 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
 
     let batch = write.batch(head.revision, now)?.with_log_append_time(now);
     check_limits(&batch, &topic.config, v1::Acks::Quorum)?;
+    if let Some(first) = invalid_delays(&batch, &topic.config, now).first() {
+        return Err(Refusal::new(ErrorCode::InvalidDelay, &first.message));
+    }
 
     let partition = topic.partition_mut(stream.partition)?;
     let offset = partition.append(&batch)?.header.base_offset;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quipu_delivery::Command;
 use quipu_proto::v1;
-use quipu_types::queue::Queues;
+use quipu_types::queue::{QueueError, Queues};
 use quipu_types::record::TimestampType;
 use quipu_types::{
     ErrorCode, InvalidTopicName, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
@@ -236,24 +236,39 @@ impl Topics {
     pub(crate) fn trim(&mut self, request: v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse {
         let mut results = Vec::new();
         for v1::DeleteRecordsTarget { topic, partition, before_offset } in request.targets {
-            results.push(match self.trim_partition(&topic, partition, before_offset) {
-                Ok(log_start) => {
-                    v1::DeleteRecordsResult { topic, partition, log_start, error: None }
-                }
-                Err(refusal) => v1::DeleteRecordsResult {
-                    topic,
-                    partition,
-                    error: Some(refusal.into()),
-                    ..Default::default()
+            results.push(
+                match self.trim_partition(&topic, partition, before_offset, request.force) {
+                    Ok(log_start) => {
+                        v1::DeleteRecordsResult { topic, partition, log_start, error: None }
+                    }
+                    Err(refusal) => v1::DeleteRecordsResult {
+                        topic,
+                        partition,
+                        error: Some(refusal.into()),
+                        ..Default::default()
+                    },
                 },
-            });
+            );
         }
         v1::DeleteRecordsResponse { results }
     }
 
     /// Returns the new log start.
-    fn trim_partition(&mut self, topic: &str, partition: u32, before: Option<u64>) -> Result<u64> {
-        self.named_mut(topic)?.partition_mut(partition)?.trim(before)
+    fn trim_partition(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        before: Option<u64>,
+        is_forced: bool,
+    ) -> Result<u64> {
+        let topic = self.named_mut(topic)?;
+        if !is_forced
+            && let Some((floor, holder)) = topic.partition_mut(partition)?.floor_below(before)
+        {
+            let held = QueueError::held(topic.name.as_str(), &topic.queues, holder, floor);
+            return Err(held.expect("the partitions have the queues of their topic").into());
+        }
+        topic.partition_mut(partition)?.trim(before)
     }
 }
 

@@ -130,7 +130,10 @@ impl Flow {
             return Err(invalid(format!("the definition is that of {other}, not of {flow:.64}")));
         }
 
-        Box::pin(self.ensure_store(NewTopic::store(self.store()))).await?;
+        // With its own limit, neither a policy nor a retention time makes the store reject a timer.
+        let delay_max = format!("{}ms", crate::definition::TIMER_MS_MAX);
+        let store = NewTopic::store(self.store()).set("delay-max", delay_max);
+        Box::pin(self.ensure_store(store)).await?;
         Box::pin(self.ensure_store(NewTopic::store(&self.0.definitions).partitions(1))).await?;
 
         loop {

@@ -5,6 +5,7 @@ use quipu_node::metrics::DeletionReason;
 use quipu_node::{BoundsError, Payload, Route, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl};
+use quipu_types::queue::QueueError;
 use quipu_types::{NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId};
 
 use crate::Broker;
@@ -20,6 +21,8 @@ pub struct DeleteRecordsTarget {
     pub partition: PartitionIndex,
     /// First offset to keep. `None` deletes everything up to the end.
     pub before: Option<Offset>,
+    /// Whether to delete records that a queue has not settled.
+    pub is_forced: bool,
 }
 
 /// Why a prefix was not removed.
@@ -31,6 +34,9 @@ pub enum DeleteRecordsError {
     /// There is no such partition, or its leader is unreachable.
     #[error(transparent)]
     Route(#[from] RouteError),
+    /// A queue still needs the records.
+    #[error(transparent)]
+    Held(QueueError),
     /// The offset is above the high watermark.
     #[error("offset {asked} is out of range: the partition has {log_start} up to {high_watermark}")]
     #[op(OffsetOutOfRange, effect = None, offset = asked, log_start, high_watermark)]
@@ -105,15 +111,22 @@ impl Broker {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
         }
 
-        let command = PartitionControl::Trim { partition, to };
-        let outcome = self.node.control(shard, command, deadline).await;
-        match outcome.map_err(DeleteRecordsError::Control)? {
+        let outcome = if target.is_forced {
+            let command = PartitionControl::Trim { partition, to };
+            self.node
+                .control(shard, command, deadline)
+                .await
+                .map_err(DeleteRecordsError::Control)?
+        } else {
+            Box::pin(self.trim_unless_held(shard, partition, to, deadline)).await?
+        };
+        match outcome {
             Outcome::Trimmed(progress) => {
                 let records = progress.log_start().get().saturating_sub(log_start.get());
                 self.count_deleted(partition, records);
                 Ok(progress.log_start())
             }
-            Outcome::UnknownPartition => Err(RouteError::NotReady.into()),
+            Outcome::UnknownPartition | Outcome::Held(_) => Err(RouteError::NotReady.into()),
             Outcome::Appended(_)
             | Outcome::Refused(_)
             | Outcome::Group(_)
@@ -125,6 +138,42 @@ impl Broker {
             | Outcome::Cut(_)
             | Outcome::Sealed { .. }
             | Outcome::Misplaced => Err(DeleteRecordsError::Control(ControlError::Reply)),
+        }
+    }
+
+    async fn trim_unless_held(
+        &self,
+        shard: ShardId,
+        partition: PartitionId,
+        to: Offset,
+        deadline: Deadline,
+    ) -> Result<Outcome, DeleteRecordsError> {
+        loop {
+            // A stale image could lack a new queue.
+            if !self.node.confirm_image_unpaced(deadline).await {
+                return Err(RouteError::MetadataUnavailable.into());
+            }
+            let image = self.image();
+            let topic = image.topic_by_id(&partition.topic).ok_or(RouteError::NotReady)?;
+
+            let declared = topic.queue_starts(partition.index);
+            let command = PartitionControl::TrimUnlessHeld { partition, to, declared };
+            let outcome = self.node.control(shard, command, deadline).await;
+            let outcome = outcome.map_err(DeleteRecordsError::Control)?;
+            let Outcome::Held(floor) = outcome else { return Ok(outcome) };
+
+            let name = topic.name.as_str();
+            if let Some(error) = QueueError::held(name, &topic.queues, floor.holder, floor.offset) {
+                // Kafka's response has no message, so its users find the holder only here.
+                tracing::info!(partition = %partition.index, %error, "a trim was rejected");
+                return Err(DeleteRecordsError::Held(error));
+            }
+
+            // The holder has just been deleted, and the partition is about to remove it.
+            tokio::time::sleep(RETRY_LATER).await;
+            if deadline.is_past(self.clock()) {
+                return Ok(outcome);
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod check;
 mod compress;
+mod delays;
 mod duplicate;
 mod error;
 mod future;

@@ -19,6 +19,7 @@
 mod aborted;
 mod checkpoint;
 mod error;
+mod floor;
 mod metrics;
 mod partition;
 mod producers;
@@ -30,6 +31,7 @@ mod transactions;
 pub use aborted::{AbortedBatches, InvalidPage};
 pub use checkpoint::{InvalidCheckpoint, PartitionCheckpoint};
 pub use error::{AppendRefused, ReadError, StorageError};
+pub use floor::{Floor, Held, Wait};
 pub use metrics::describe;
 pub use partition::{Appended, Partition, PartitionEnv};
 pub use quipu_segment::{

@@ -9,12 +9,13 @@ use quipu_disk::Disk;
 use quipu_segment::{Config, Flush, LogEnd, OpenError, SegmentLog};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::transaction::ParticipantCommand;
-use quipu_types::{LeaderEpoch, Offset, PartitionId, Progress, TimestampMs};
+use quipu_types::{LeaderEpoch, Offset, PartitionId, Progress, QueueId, TimestampMs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::checkpoint::PartitionCheckpoint;
 use crate::error::{AppendRefused, StorageError};
+use crate::floor::Floor;
 use crate::metrics;
 use crate::producers::{Producers, SequenceCheck};
 use crate::reader::{PartitionHandle, SharedTransactions};
@@ -274,6 +275,12 @@ impl Partition {
         }
         self.is_dirty = true;
         Ok(is_accepted)
+    }
+
+    /// See [`Floor::of`].
+    #[must_use]
+    pub fn floor(&self, declared: &[(QueueId, Offset)]) -> Option<Floor> {
+        Floor::of(&self.queues.borrow(), declared, self.progress)
     }
 
     /// Advances the log start to `to`, but not beyond the high watermark and never backwards. Files

@@ -11,10 +11,11 @@ use quipu_segment::{
     RepairError, SegmentReader, TrimPoint,
 };
 use quipu_types::record::BatchHeader;
-use quipu_types::{Offset, PartitionId, Progress, TimestampMs};
+use quipu_types::{Offset, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
 use crate::error::ReadError;
+use crate::floor::{Floor, Held, Wait};
 use crate::retention::{self, Cut, Limits, SealRule};
 pub(crate) use committed::SharedTransactions;
 use committed::StableView;
@@ -27,6 +28,7 @@ pub struct PartitionHandle {
     queues: watch::Receiver<Arc<Queues>>,
     pub(crate) transactions: Arc<SharedTransactions>,
     log: SegmentReader,
+    held: watch::Sender<Option<Held>>,
 }
 
 impl PartitionHandle {
@@ -37,7 +39,8 @@ impl PartitionHandle {
         transactions: SharedTransactions,
         log: SegmentReader,
     ) -> Self {
-        Self { id, published, queues, transactions: Arc::new(transactions), log }
+        let held = watch::Sender::new(None);
+        Self { id, published, queues, transactions: Arc::new(transactions), log, held }
     }
 
     /// Which partition this is.
@@ -331,6 +334,19 @@ impl PartitionHandle {
             .sum()
     }
 
+    /// See [`Floor::of`].
+    #[must_use]
+    pub fn floor(&self, declared: &[(QueueId, Offset)]) -> Option<Floor> {
+        let log = self.progress();
+        Floor::of(&self.queues.borrow(), declared, log)
+    }
+
+    /// What the last call of [`Self::retention_cut`] kept because of the floor.
+    #[must_use]
+    pub fn held(&self) -> Option<Held> {
+        *self.held.borrow()
+    }
+
     /// Returns the prefix that retention may delete at `now`; see [`retention::cut`]. `idle_since`
     /// is the time since which the partition has received no writes, if known. The first call after
     /// a restart may scan the active segment.
@@ -340,6 +356,7 @@ impl PartitionHandle {
     pub fn retention_cut(
         &self,
         limits: Limits,
+        wait: Option<Wait>,
         now: TimestampMs,
         idle_since: Option<TimestampMs>,
         aged_segments_max: usize,
@@ -354,6 +371,15 @@ impl PartitionHandle {
                 idle_since,
                 |segment| self.log.written_at(segment.base),
             );
+
+            let written_at = |segment: &Extent| {
+                let at = self.log.written_at(segment.base)?;
+                (!retention::is_ahead(at, now, limits.ahead_ms)).then_some(at)
+            };
+            let held = wait
+                .zip(limits.age_ms)
+                .and_then(|(wait, age_ms)| wait.extend(&mut extents, age_ms, now, written_at));
+            self.held.send_replace(held);
             retention::cut(&extents, progress, limits, now, aged_segments_max)
         };
 

@@ -139,7 +139,7 @@ pub fn correct_future_timestamps(
     }
 }
 
-fn is_ahead(timestamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
+pub(crate) fn is_ahead(timestamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
     timestamp.get() > now.get().saturating_add_unsigned(ahead_ms)
 }
 
@@ -167,7 +167,7 @@ pub fn wants_seal(active: &Extent, log_start: Offset, rule: SealRule, now: Times
 }
 
 /// Whether the newest record of a segment is too old. A damaged segment has no known age.
-fn is_aged(segment: &Extent, age_ms: Option<u64>, now: TimestampMs) -> bool {
+pub(crate) fn is_aged(segment: &Extent, age_ms: Option<u64>, now: TimestampMs) -> bool {
     let (Some(age_ms), Some(max_timestamp)) = (age_ms, segment.max_timestamp) else { return false };
     let age_ms = i64::try_from(age_ms).unwrap_or(i64::MAX);
     max_timestamp.get().saturating_add(age_ms) <= now.get()
@@ -189,7 +189,7 @@ fn deletable_by_size(segments: &[Extent], limit: Option<u64>) -> usize {
     count
 }
 
-fn total_bytes(segments: &[Extent]) -> u64 {
+pub(crate) fn total_bytes(segments: &[Extent]) -> u64 {
     segments.iter().map(|segment| segment.bytes).sum()
 }
 

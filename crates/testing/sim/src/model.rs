@@ -112,6 +112,12 @@ impl Model {
                 Some(found) => Outcome::Trimmed(found.trim(to)),
                 None => Outcome::UnknownPartition,
             },
+            PartitionControl::TrimUnlessHeld { partition, to, ref declared } => {
+                match self.partition(partition) {
+                    Some(found) => found.trim_unless_held(to, declared),
+                    None => Outcome::UnknownPartition,
+                }
+            }
             // A cut only seals the active segment. It neither adds nor removes records.
             PartitionControl::Cut { partition } => match self.hosted(partition) {
                 Some(found) => Outcome::Cut(found.progress()),

@@ -164,6 +164,17 @@ groups:
           description: 'In the last fifteen minutes, retention or a manual trim deleted about {{ $value | humanize }} records of topic {{ $labels.topic }} that queue {{ $labels.queue }} had not settled.'
           runbook_url: https://quipu.example/docs/runbooks/QueueLostData.md
 
+      - alert: RetentionHeld
+        expr: sum by (cluster, topic, holder) (quipu_retention_urgent_holds) > 0
+        for: 5m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Queue {{ $labels.holder }} keeps retention from deleting records of {{ $labels.topic }}'
+          description: 'In {{ $value }} partitions of topic {{ $labels.topic }}, the unsettled records of queue {{ $labels.holder }} have doubled the size, or will be deleted within a day.'
+          runbook_url: https://quipu.example/docs/runbooks/RetentionHeld.md
+
   # Metrics reported by services that use the client crate.
   - name: quipu.applications
     rules:

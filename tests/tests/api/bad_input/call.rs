@@ -156,7 +156,8 @@ pub(crate) async fn delete_records(
     channel: &Channel,
     target: v1::DeleteRecordsTarget,
 ) -> Result<Reply<v1::DeleteRecordsResult>> {
-    let request = v1::DeleteRecordsRequest { targets: vec![target], timeout_ms: 20_000 };
+    let request =
+        v1::DeleteRecordsRequest { targets: vec![target], force: false, timeout_ms: 20_000 };
     retrying("delete records", async || {
         let answer = admin(channel).delete_records(request.clone()).await.map_err(Refusal::from);
         Ok(answer.and_then(|it| only(it.into_inner().results)))

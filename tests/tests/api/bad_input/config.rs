@@ -29,4 +29,6 @@ pub(crate) const BAD: &[(&str, &str)] = &[
     ("segment-bytes", "2GiB"),
     ("segment-time", "9s"),
     ("segment-time", "unlimited"),
+    ("retention-waits", "unlimited"),
+    ("delay-max", "366d"),
 ];

@@ -93,7 +93,7 @@ async fn deletions(bench: &Bench, catalogue: &mut Catalogue, topic: &Topic) -> R
     }
     let count = limits::REQUEST_PARTITIONS_MAX + 1;
     let targets = vec![target(topic, Some(START)); count];
-    let request = v1::DeleteRecordsRequest { targets, timeout_ms: 0 };
+    let request = v1::DeleteRecordsRequest { targets, force: false, timeout_ms: 0 };
     let mut admin = call::admin(bench.any());
     let answered = call::bounded("delete records", admin.delete_records(request)).await?;
     let reply = answered.map_err(Refusal::from);

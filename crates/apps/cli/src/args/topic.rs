@@ -158,6 +158,9 @@ pub enum TopicVerb {
         /// Delete all events of the partition.
         #[arg(long, conflicts_with = "before")]
         all: bool,
+        /// Also delete events that a queue has not settled.
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation.
         #[arg(long, short)]
         yes: bool,
@@ -179,9 +182,9 @@ pub enum PolicyVerb {
         /// Pattern of the topic names to which the policy applies. Each * matches any sequence of
         /// characters.
         pattern: String,
-        /// A setting that the topics inherit: retention-time, retention-bytes, segment-bytes or
-        /// segment-time; or, only for new topics: auto-create, partitions, replication, min-insync or
-        /// require-ticket. May be repeated.
+        /// A setting that the topics inherit: retention-time, retention-bytes, segment-bytes,
+        /// segment-time, retention-waits or delay-max; or, only for new topics: auto-create,
+        /// partitions, replication, min-insync or require-ticket. May be repeated.
         #[arg(short, long = "config", value_name = "KEY=VALUE", required = true)]
         config: Vec<String>,
         /// Validate the request and show how many topics it affects, but change nothing.

@@ -7,6 +7,7 @@ use quipu_client::{NewTopic, TopicChange, TopicDescription};
 use quipu_gateway::Result;
 use quipu_insight::flows::topic_warning;
 use quipu_insight::racks::{Racks, TOPIC_ADVICE};
+use quipu_insight::retention::warnings_of_change;
 use quipu_insight::summary::Summary;
 
 use super::{
@@ -116,12 +117,16 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
             return Ok(Outcome::done(format!("{key} is now {new_value}."), None));
         }
 
+        let warnings = Box::pin(warnings_of_change(&viewer.admin, &change)).await?;
         let preview = html! {
             dl {
                 dt { "Now" }
                 dd.mono { (value_in(viewer.admin.describe_topic(name).await?)) }
                 dt { "Afterwards" }
                 dd.mono { (new_value) }
+            }
+            @for text in warnings {
+                (Tone::Warning.notice(format!("Note that {text}.")))
             }
             @if viewer.admin.deletes_sooner(change).await? {
                 (Tone::Warning.notice(

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use quipu_client::queue::{Locked, Receipt, Settlement};
 use quipu_client::{Client, Effect, ErrorCode, framework};
 use quipu_insight::extent::Extent;
-use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict, checked_pause};
+use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict};
 use quipu_worker::Failure;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -116,11 +116,8 @@ fn check(
         })?;
 
     let pause = pause.map(|text| duration("pause", &text)).transpose()?;
-    if let Some(pause) = pause {
-        checked_pause(pause.as_millis().try_into().unwrap_or(u64::MAX))?;
-        if !matches!(verdict, Verdict::Nack | Verdict::Defer) {
-            return Err(Problem::invalid("pause", "only nack and defer have one: remove it"));
-        }
+    if pause.is_some() && !matches!(verdict, Verdict::Nack | Verdict::Defer) {
+        return Err(Problem::invalid("pause", "only nack and defer have one: remove it"));
     }
 
     let error = error.as_deref().unwrap_or("the receiver gave no reason");

@@ -16,11 +16,12 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 const WAIT_MS_MAX: u64 = 300_000;
 
 /// The kinds of findings, of which there may be one for every queue.
-pub const KINDS: [&str; 5] = [FULL, WITHOUT_RECEIVER, STUCK, BEHIND, LOST];
+pub const KINDS: [&str; 6] = [FULL, WITHOUT_RECEIVER, STUCK, BEHIND, HELD, LOST];
 const FULL: &str = "queue-full";
 const WITHOUT_RECEIVER: &str = "queue-without-receiver";
 const STUCK: &str = "queue-stuck";
 const BEHIND: &str = "queue-behind";
+const HELD: &str = "retention-held";
 const LOST: &str = "queue-lost-records";
 
 /// Returns no queues if the cluster is unavailable, which other findings report.
@@ -87,6 +88,19 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
         );
     }
 
+    if let Some(ends_in_ms) = total.hold_ends_in_ms {
+        add(
+            if total.is_hold_urgent { Severity::Warning } else { Severity::Note },
+            HELD,
+            format!(
+                "keeps {} MiB beyond the retention time, and loses unsettled records in {}",
+                total.held_bytes.div_ceil(1 << 20),
+                duration(ends_in_ms)
+            ),
+            "settle its oldest records, delete the queue if it is unused, or raise retention-waits",
+        );
+    }
+
     if total.lost > 0 {
         // This is only a note. `lost` stays above 0 until the queue is reset, so a warning would
         // keep the cluster unhealthy long after the loss.
@@ -120,6 +134,8 @@ mod tests {
         assert_eq!(found(&[], |it| it.idle_ms = Some(0)), []);
         assert_eq!(found(&[], |it| (it.locked, it.lost) = (1, 1)), [(Severity::Note, LOST)]);
         assert_eq!(found(&[], |it| it.is_full = true), [(Severity::Warning, FULL)]);
+        let held = found(&[2], |it| (it.hold_ends_in_ms, it.is_hold_urgent) = (Some(1), true));
+        assert_eq!(held, [(Severity::Warning, HELD)]);
         let stuck = found(&[], |it| (it.locked, it.unstored) = (1, 1));
         assert_eq!(stuck, [(Severity::Warning, STUCK)]);
         let slow = found(&[], |it| (it.locked, it.oldest_ready_ms) = (1, WAIT_MS_MAX));

@@ -160,6 +160,8 @@ impl IndexedRecords {
 pub struct Inspection {
     /// The index of the first record without a key.
     pub first_without_key: Option<i32>,
+    /// Whether a record has the header of a due time or of a ticket.
+    pub has_delays: bool,
 }
 
 impl ValidatedBatch {
@@ -233,14 +235,16 @@ fn inspect(header: &BatchHeader, section: &[u8]) -> Result<Inspection, RecordErr
     let mut position = 0;
     let mut index = 0;
     let mut first_without_key = None;
+    let mut has_delays = false;
     while let Some((layout, end)) = next_layout(header, section, position, index)? {
         if layout.key.is_none() && first_without_key.is_none() {
             first_without_key = Some(index);
         }
+        has_delays |= layout.has_delay;
         position = end;
         index += 1;
     }
-    Ok(Inspection { first_without_key })
+    Ok(Inspection { first_without_key, has_delays })
 }
 
 /// Reads the record at `position` and returns its layout and end position, or `None` after the last

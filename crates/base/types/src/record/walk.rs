@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::varint::{self, InvalidVarint};
 use super::{BatchHeader, RecordError, RecordField, TimestampType};
 use crate::limits::RECORD_HEADERS_MAX;
+use crate::queue::{DUE_HEADER, TICKET_HEADER};
 
 /// The attribute bit that marks a *gap*: a placeholder for a record that compaction removed.
 /// Persisted; never reuse.
@@ -25,6 +26,8 @@ pub(super) struct RecordLayout {
     pub(super) header_count: usize,
     /// Where the headers start. Read them with [`RecordCursor::read_header`].
     pub(super) headers_start: usize,
+    /// Whether a header is a due time or a ticket.
+    pub(super) has_delay: bool,
 }
 
 /// A cursor within one record of a batch.
@@ -66,8 +69,11 @@ impl<'a> RecordCursor<'a> {
         let value = self.read_nullable(RecordField::Value)?;
         let header_count = self.read_header_count()?;
         let headers_start = self.position;
+        let mut has_delay = false;
         for _ in 0..header_count {
-            self.read_header()?;
+            let (name, _) = self.read_header()?;
+            let name = &self.bytes[name];
+            has_delay |= name == DUE_HEADER.as_bytes() || name == TICKET_HEADER.as_bytes();
         }
 
         let used = self.position - body_start;
@@ -82,6 +88,7 @@ impl<'a> RecordCursor<'a> {
             value,
             header_count,
             headers_start,
+            has_delay,
         })
     }
 

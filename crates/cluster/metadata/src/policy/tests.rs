@@ -103,8 +103,8 @@ fn a_policy_may_set_only_some_keys() {
     assert_eq!(
         refused.to_string(),
         "min-acks can only be set per topic: a policy may set retention-time, \
-         retention-bytes, segment-bytes, segment-time, require-ticket, partitions, replication, \
-         min-insync, auto-create"
+         retention-bytes, segment-bytes, segment-time, retention-waits, delay-max, \
+         require-ticket, partitions, replication, min-insync, auto-create"
     );
     assert_eq!(Policy::new(pattern("a"), []), Err(InvalidConfig::EmptyPolicy));
     let twice = [setting("retention-time", "1h"), setting("retention-time", "2h")];

@@ -7,11 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::setting::InvalidConfig;
 
 /// The keys that a policy may set.
-pub(crate) const POLICY_KEYS: [ConfigKey; 9] = [
+pub(crate) const POLICY_KEYS: [ConfigKey; 11] = [
     ConfigKey::RetentionTime,
     ConfigKey::RetentionBytes,
     ConfigKey::SegmentBytes,
     ConfigKey::SegmentTime,
+    ConfigKey::RetentionWaits,
+    ConfigKey::DelayMax,
     ConfigKey::RequireTicket,
     ConfigKey::Partitions,
     ConfigKey::Replication,
@@ -74,6 +76,10 @@ pub enum ConfigKey {
     KafkaTexts,
     /// `compression`
     Compression,
+    /// `retention-waits`
+    RetentionWaits,
+    /// `delay-max`
+    DelayMax,
 }
 
 /// The documentation of one key: its allowed values and its purpose.
@@ -241,6 +247,23 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "With `lz4` or `zstd`, the leader compresses uncompressed batches of at least 4 KiB, \
              if that saves an eighth. Every consumer must support the codec. With `producer`, \
              batches are stored as they are sent. A store always has `producer`.",
+    },
+    KeyDoc {
+        key: ConfigKey::RetentionWaits,
+        name: "retention-waits",
+        values: "duration, 0 to 36500d",
+        doc: "How long retention waits for records that a queue has not settled, beyond the \
+             larger of `retention-time` and `delay-max`. They are then deleted and counted as \
+             lost, so that a forgotten queue cannot fill the disk. With 0, `retention-time` \
+             ignores queues, as `retention-bytes` always does.",
+    },
+    KeyDoc {
+        key: ConfigKey::DelayMax,
+        name: "delay-max",
+        values: "duration, 0 to 365d, or `auto`",
+        doc: "The longest delay that the leader accepts, from any producer. `auto` is half of \
+             `retention-time`, and at most 365d. 0 forbids delays. A delayed record keeps all \
+             later records of its partition until it is settled.",
     },
 ];
 

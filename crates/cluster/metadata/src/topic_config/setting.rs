@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use quipu_types::queue::Lifetime;
 use quipu_types::record::{Codec, TimestampType};
 use quipu_types::{Acks, ByteCount, OperationError, limits, parse_duration_ms, print_duration};
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,10 @@ pub enum Setting {
     KafkaTexts(KafkaChange),
     /// `compression`, where `None` is `producer`
     Compression(Option<Codec>),
+    /// `retention-waits`, in milliseconds
+    RetentionWaits(u64),
+    /// `delay-max`, in milliseconds, where `None` is `auto`
+    DelayMax(Option<u64>),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -120,6 +125,7 @@ fn hint(suggestion: Option<&str>) -> String {
 
 pub(super) const DAY_MS: u64 = 86_400_000;
 const UNLIMITED: &str = "unlimited";
+const AUTO: &str = "auto";
 const MAX_BATCH_BYTES: RangeInclusive<u64> = 1 << 10..=limits::BATCH_BYTES_MAX as u64;
 const RETENTION_MS: RangeInclusive<u64> = 60_000..=36_500 * DAY_MS;
 const RETENTION_BYTES: RangeInclusive<u64> = 1 << 20..=u64::MAX;
@@ -130,6 +136,8 @@ const COMPACTION_MS: RangeInclusive<u64> = 1_000..=36_500 * DAY_MS;
 const AHEAD_MS: RangeInclusive<u64> =
     limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs()..=36_500 * DAY_MS;
 const LAG_MIN_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
+const WAITS_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
+const DELAY_MS: RangeInclusive<u64> = 0..=Lifetime::DELAY_MS_MAX;
 
 impl ConfigKey {
     /// The valid values of a size (in bytes) or a duration (in milliseconds). `None` for settings
@@ -145,6 +153,8 @@ impl ConfigKey {
             Self::TombstoneRetention | Self::CompactionLagMax => Some(COMPACTION_MS),
             Self::CompactionLagMin => Some(LAG_MIN_MS),
             Self::TimestampAheadMax => Some(AHEAD_MS),
+            Self::RetentionWaits => Some(WAITS_MS),
+            Self::DelayMax => Some(DELAY_MS),
             Self::MinInsync
             | Self::MinAcks
             | Self::TimestampType
@@ -208,6 +218,8 @@ impl Setting {
             ConfigKey::AutoCreate => parse_bool(value).map(Self::AutoCreate),
             ConfigKey::Streams => parse_switch(value).map(Self::Streams),
             ConfigKey::Compression => parse_compression(value).map(Self::Compression),
+            ConfigKey::RetentionWaits => parse_span(value, &WAITS_MS).map(Self::RetentionWaits),
+            ConfigKey::DelayMax => parse_delay_max(value).map(Self::DelayMax),
             ConfigKey::KafkaTexts => kafka::parse(value).map(Self::KafkaTexts),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
@@ -247,6 +259,8 @@ impl Setting {
             Self::AutoCreate(_) => ConfigKey::AutoCreate,
             Self::Streams(_) => ConfigKey::Streams,
             Self::Compression(_) => ConfigKey::Compression,
+            Self::RetentionWaits(_) => ConfigKey::RetentionWaits,
+            Self::DelayMax(_) => ConfigKey::DelayMax,
             Self::KafkaTexts(_) => ConfigKey::KafkaTexts,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
@@ -270,7 +284,10 @@ impl Setting {
             Self::CleanupPolicy(Cleanup::Compact) => "compact".to_owned(),
             Self::CleanupPolicy(Cleanup::CompactAndDelete) => "compact,delete".to_owned(),
             Self::CleanupPolicy(Cleanup::None) => "none".to_owned(),
+            Self::DelayMax(None) => AUTO.to_owned(),
             Self::SegmentTime(ms)
+            | Self::RetentionWaits(ms)
+            | Self::DelayMax(Some(ms))
             | Self::TombstoneRetention(ms)
             | Self::CompactionLagMin(ms)
             | Self::CompactionLagMax(ms)
@@ -373,6 +390,9 @@ fn parse_size(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> 
 }
 
 fn parse_span(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> {
+    if value.trim() == "0" && bounds.contains(&0) {
+        return Ok(0);
+    }
     let ms = parse_duration_ms(value).ok_or("expected a duration such as 7d, 24h, 1h30m or 30s")?;
     if bounds.contains(&ms) {
         return Ok(ms);
@@ -380,6 +400,13 @@ fn parse_span(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> 
     let least = print_duration(*bounds.start());
     let most = print_duration(*bounds.end());
     Err(format!("expected {least} to {most}"))
+}
+
+fn parse_delay_max(value: &str) -> Result<Option<u64>, String> {
+    if value.trim() == AUTO {
+        return Ok(None);
+    }
+    parse_span(value, &DELAY_MS).map(Some).map_err(|rule| format!("{rule}, or {AUTO}"))
 }
 
 fn unless_unlimited(
@@ -421,6 +448,8 @@ impl TryFrom<Written> for Setting {
                 | Self::CompactionLagMin(_)
                 | Self::CompactionLagMax(_)
                 | Self::TimestampAheadMax(_)
+                | Self::RetentionWaits(_)
+                | Self::DelayMax(_)
         );
         if is_duration && written.value != setting.value() {
             return Err(

@@ -41,12 +41,12 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
         (
             "colour",
             "blue",
-            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression"#,
+            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max"#,
         ),
         (
             "",
             "1",
-            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression"#,
+            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max"#,
         ),
         ("min-insync", "0", r#"min-insync = "0": expected a number of replicas, 1 to 7"#),
         ("min-insync", "8", r#"min-insync = "8": expected a number of replicas, 1 to 7"#),
@@ -276,6 +276,8 @@ fn compaction_lag_min_cannot_exceed_compaction_lag_max() {
 fn any_setting() -> impl Strategy<Value = Setting> {
     prop_oneof![
         (1..=7_u8).prop_map(Setting::MinInsync),
+        (0..1_000_000_000_000_u64).prop_map(Setting::RetentionWaits),
+        prop::option::of(0..=Lifetime::DELAY_MS_MAX).prop_map(Setting::DelayMax),
         prop::option::of(Just(Codec::Zstd)).prop_map(Setting::Compression),
         prop_oneof![Just(Acks::None), Just(Acks::Leader), Just(Acks::Quorum)]
             .prop_map(Setting::MinAcks),

@@ -178,7 +178,7 @@ fn any_command() -> impl Strategy<Value = Command> {
     let partition = (any::<[u8; 16]>(), any::<u32>()).prop_map(|(topic, index)| {
         PartitionId::new(TopicId::from_bytes(topic), PartitionIndex::new(index))
     });
-    (partition, 0..11_u8, any::<(i32, u64, u64)>(), (1..50_i32, any::<u8>(), 0..300_usize))
+    (partition, 0..12_u8, any::<(i32, u64, u64)>(), (1..50_i32, any::<u8>(), 0..300_usize))
         .prop_map(|(partition, kind, (epoch_base, a, b), (count, fill, padding))| match kind {
             0 => Command::Append { partition, batch: batch_of((7, 0, 3), count, fill, padding) },
             1 => Command::Control(PartitionControl::Open {
@@ -215,6 +215,11 @@ fn any_command() -> impl Strategy<Value = Command> {
                 partition,
                 by: MoveId::new(a),
                 progress: Progress::new(Offset::new(a.min(b)), Offset::new(a.max(b))),
+            }),
+            10 => Command::Control(PartitionControl::TrimUnlessHeld {
+                partition,
+                to: Offset::new(a),
+                declared: vec![(QueueId::new(b), Offset::new(a)); padding % 3],
             }),
             _ => Command::Control(PartitionControl::Trim { partition, to: Offset::new(a) }),
         })

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quipu_proto::v1::{self, Queue};
 use quipu_types::queue::{DUE_HEADER, Handling};
 use quipu_types::record::RecordHeader;
-use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId, print_duration};
+use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -33,16 +33,13 @@ pub enum Due {
 }
 
 impl Due {
-    /// The delay and the due time in milliseconds, rounded up.
-    fn resolve(self, now: TimestampMs) -> (u64, u64) {
+    /// The due time in milliseconds, rounded up.
+    fn resolve(self, now: TimestampMs) -> u64 {
         let now_ms = now.get().unsigned_abs();
         match self {
             // `now_ms` is rounded down, so one more millisecond keeps the record from being early.
-            Self::After(delay) => (millis(delay), millis(delay).saturating_add(now_ms + 1)),
-            Self::At(time) => {
-                let due_ms = time.duration_since(UNIX_EPOCH).map_or(0, millis);
-                (due_ms.saturating_sub(now_ms), due_ms)
-            }
+            Self::After(delay) => millis(delay).saturating_add(now_ms + 1),
+            Self::At(time) => time.duration_since(UNIX_EPOCH).map_or(0, millis),
         }
     }
 }
@@ -123,8 +120,8 @@ impl Queues {
     /// as it is published.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`; `INVALID_DELAY` if the topic has no queue, or the delay exceeds one year or
-    /// half of the topic's `retention-time`.
+    /// `UNKNOWN_TOPIC`; `INVALID_DELAY` if the topic has no queue. The leader checks `delay-max`
+    /// when the record is published.
     pub async fn delay(&self, mut record: NewRecord, due: impl Into<Due>) -> Result<NewRecord> {
         record.topic = Arc::clone(&self.shared.written_topic(&record.topic).await?.name);
         record.headers.retain(|header| header.key() != DUE_HEADER);
@@ -137,22 +134,13 @@ impl Queues {
     /// # Errors
     /// As [`Self::delay`].
     pub async fn due_header(&self, topic: &str, due: impl Into<Due>) -> Result<RecordHeader> {
-        let (delay_ms, due_ms) = due.into().resolve(self.shared.channels.now());
+        let due_ms = due.into().resolve(self.shared.channels.now());
         let topic = &self.shared.written_topic(topic).await?.name;
         let check = |list: &v1::ListQueuesResponse| {
             if list.queues.is_empty() {
                 let text = format!(
                     "topic {topic} has no queue, and only queues obey a delay: create one with \
                      `quipu queue create`"
-                );
-                return Err(Error::local(ErrorCode::InvalidDelay, text));
-            }
-            if delay_ms > list.delay_max_ms {
-                let delay = print_duration(delay_ms);
-                let limit = print_duration(list.delay_max_ms);
-                let text = format!(
-                    "a delay of {delay} is too long for topic {topic}: the limit is {limit}, which \
-                     is half of its retention-time and at most one year"
                 );
                 return Err(Error::local(ErrorCode::InvalidDelay, text));
             }
@@ -360,10 +348,10 @@ mod tests {
     fn a_due_time_is_rounded_up_and_does_not_overflow() {
         let now = TimestampMs::new(1);
         let short = Duration::from_micros(2_001);
-        assert_eq!(Due::After(short).resolve(now), (3, 5));
-        assert_eq!(Due::At(UNIX_EPOCH + short).resolve(now), (2, 3));
-        assert_eq!(Due::After(Duration::MAX).resolve(now), (u64::MAX, u64::MAX));
-        assert_eq!(Due::from(TimestampMs::new(i64::MIN)).resolve(now), (0, 0));
-        assert!(Due::from(TimestampMs::new(i64::MAX)).resolve(now).0 > millis(FOREVER));
+        assert_eq!(Due::After(short).resolve(now), 5);
+        assert_eq!(Due::At(UNIX_EPOCH + short).resolve(now), 3);
+        assert_eq!(Due::After(Duration::MAX).resolve(now), u64::MAX);
+        assert_eq!(Due::from(TimestampMs::new(i64::MIN)).resolve(now), 0);
+        assert!(Due::from(TimestampMs::new(i64::MAX)).resolve(now) > millis(FOREVER));
     }
 }

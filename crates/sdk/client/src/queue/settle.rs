@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use quipu_proto::v1;
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
-use quipu_types::queue::{SettleOutcome, Verdict, checked_pause};
+use quipu_types::queue::{SettleOutcome, Verdict};
 use quipu_types::{ErrorCode, TopicId, TopicName};
 
-use super::calls::{Queues, millis, rejected};
+use super::calls::{Queues, millis};
 use crate::{Error, IntoName, Result};
 
 /// One lock on one record. Any client can settle the record with it. Its text needs no escaping in
@@ -40,8 +40,8 @@ pub struct Settlement {
     pub receipt: Receipt,
     /// What to do with the record.
     pub verdict: Verdict,
-    /// The pause of a nack or a deferral, at most one year. By default, a nack has the queue's
-    /// pause, and a deferral has none.
+    /// The pause of a nack or a deferral, which the topic limits. By default, a nack has the
+    /// queue's pause, and a deferral has none.
     pub pause: Option<Duration>,
 }
 
@@ -116,22 +116,17 @@ impl Queues {
     /// Partitions are settled concurrently, and the verdicts of one partition in their order.
     /// If the future is dropped, any of them may have taken effect.
     pub async fn settle(&self, settlements: &[Settlement]) -> Vec<Result<SettleOutcome>> {
-        let mut results = Vec::new();
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
-        for (index, Settlement { receipt, pause, .. }) in settlements.iter().enumerate() {
+        for (index, Settlement { receipt, .. }) in settlements.iter().enumerate() {
             let partition = (&receipt.topic, &receipt.queue, receipt.queue_id, receipt.partition);
-            // An invalid pause fails here, because a node would reject the whole request for it.
-            match checked_pause(pause.map_or(0, millis)) {
-                Ok(_) => by_partition.entry(partition).or_default().push(index),
-                Err(error) => results.push((index, Err(rejected(error)))),
-            }
+            by_partition.entry(partition).or_default().push(index);
         }
 
         let calls =
             by_partition.into_values().map(|indexes| self.settle_in_chunks(settlements, indexes));
         let partition_results = join_all(calls).await;
 
-        results.extend(partition_results.into_iter().flatten());
+        let mut results = Vec::from_iter(partition_results.into_iter().flatten());
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
@@ -140,9 +135,37 @@ impl Queues {
     ///
     /// # Errors
     /// `UNKNOWN_QUEUE` if the queue was reset or deleted since the record was received;
-    /// `INVALID_DELAY` for a pause above one year.
+    /// `INVALID_DELAY` for a pause above the topic's limit.
     pub async fn settle_one(&self, settlement: Settlement) -> Result<SettleOutcome> {
         self.settle(&[settlement]).await.remove(0)
+    }
+
+    /// Like [`Self::settle`], but shortens a pause that the topic does not allow, and logs that. It
+    /// is for workers, which cannot return the error to the handler that chose the pause.
+    pub async fn settle_within_limit(
+        &self,
+        settlements: &[Settlement],
+    ) -> Vec<Result<SettleOutcome>> {
+        let mut results = Box::pin(self.settle(settlements)).await;
+
+        let mut indexes = Vec::new();
+        let mut shortened = Vec::new();
+        for (index, result) in results.iter().enumerate() {
+            if let Err(error) = result
+                && let Some(limit) = pause_limit(error)
+            {
+                let settlement = &settlements[index];
+                tracing::warn!(receipt = %settlement.receipt, %error, "the pause is shortened");
+                indexes.push(index);
+                shortened.push(Settlement { pause: Some(limit), ..settlement.clone() });
+            }
+        }
+
+        let retried = Box::pin(self.settle(&shortened)).await;
+        for (index, result) in indexes.into_iter().zip(retried) {
+            results[index] = result;
+        }
+        results
     }
 
     /// Applies the settlements at `indexes`, which are all for one partition, in as many calls as
@@ -155,12 +178,30 @@ impl Queues {
         let mut results = Vec::new();
         for chunk in indexes.chunks(QUEUE_CALL_ITEMS_MAX) {
             let chunk = Vec::from_iter(chunk.iter().map(|index| &settlements[*index]));
-            match self.settle_partition(&chunk).await {
-                Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
-                Err(error) => results.extend(vec![Err(error); chunk.len()]),
-            }
+            results.extend(self.settle_chunk(&chunk).await);
         }
         indexes.into_iter().zip(results).collect()
+    }
+
+    /// A node rejects a whole call because of one pause, so the other settlements are sent again.
+    async fn settle_chunk(&self, chunk: &[&Settlement]) -> Vec<Result<SettleOutcome>> {
+        let error = match self.settle_partition(chunk).await {
+            Ok(outcomes) => return outcomes.into_iter().map(Ok).collect(),
+            Err(error) => error,
+        };
+        let limit = pause_limit(&error);
+        let mut results = vec![Err(error); chunk.len()];
+        let valid = Vec::from_iter((0..chunk.len()).filter(|index| chunk[*index].pause <= limit));
+        if limit.is_none() || valid.is_empty() {
+            return results;
+        }
+
+        let rest = Vec::from_iter(valid.iter().map(|index| chunk[*index]));
+        let outcomes = self.settle_partition(&rest).await;
+        for (position, index) in valid.into_iter().enumerate() {
+            results[index] = outcomes.as_ref().map(|all| all[position]).map_err(Error::clone);
+        }
+        results
     }
 
     async fn settle_partition(&self, settlements: &[&Settlement]) -> Result<Vec<SettleOutcome>> {
@@ -203,6 +244,15 @@ impl Queues {
             )),
         }
     }
+}
+
+/// The topic's limit, if `error` rejects a pause.
+fn pause_limit(error: &Error) -> Option<Duration> {
+    let Error::Server(refusal) = error else { return None };
+    if error.code() != Some(ErrorCode::InvalidDelay) {
+        return None;
+    }
+    refusal.fields.get("limit")?.parse().ok().map(Duration::from_millis)
 }
 
 #[cfg(test)]

@@ -121,7 +121,13 @@ pub(crate) fn settle(state: &mut State, request: v1::SettleRequest) -> Result<v1
         settlements.push(Settlement { offset: Offset::new(offset), lock, verdict, pause_ms });
     }
 
-    let rules = Rules::from(&queue.settings);
+    let lifetime = state.topics.get_mut(topic)?.config.lifetime();
+    lifetime.check_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
+    let mut settings = queue.settings.clone();
+    let limit = Duration::from_millis(lifetime.pause_limit_ms());
+    settings.longest_pause = settings.longest_pause.min(limit);
+
+    let rules = Rules::from(&settings);
     let command = Command::Settle { queue: queue.id, now, rules, settlements };
     let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
     let Reply::Settled(outcomes) = partition.apply(&command) else {

@@ -88,6 +88,8 @@ suite! {
     ]
     queues: [
         eight_receivers_share_one_partition,
+        only_a_forced_trim_deletes_unsettled_records,
+        an_invalid_delay_fails_alone_and_a_worker_shortens_a_pause,
         a_queue_gets_only_its_types_and_a_full_one_does_not_stop_it,
         sixty_four_keys_keep_their_order_through_retries,
         a_delayed_record_is_not_early_blocks_no_other_and_can_be_cancelled,

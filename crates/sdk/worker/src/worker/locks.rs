@@ -182,7 +182,7 @@ impl Locks {
     /// that [`Self::run`] knows which partition may start its next call.
     async fn send(&self, key: PartitionKey, call: Call) -> PartitionKey {
         let Call { settlements, responses } = call;
-        let outcomes = Box::pin(self.queues.settle(&settlements)).await;
+        let outcomes = Box::pin(self.queues.settle_within_limit(&settlements)).await;
         let Receipt { topic, queue, partition, .. } = &settlements[0].receipt;
         if let Some(error) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
             tracing::warn!(%topic, %queue, partition, %error, "cannot settle events or renew their locks; they may be delivered again");

@@ -53,7 +53,7 @@ async fn a_newer_event_defers_a_task_and_missing_history_dead_letters_it() -> Re
     assert!(error.contains("quipu stream delete north.flow.f.events"), "{error}");
     let locked = test.receive("old").await?;
     assert_eq!(locked.deliveries, 1);
-    client.admin().delete_records(store, locked.record.partition, Some(1)).await?;
+    client.admin().force_delete_records(store, locked.record.partition, Some(1)).await?;
     assert_eq!((test.prepare(&locked).await?, test.unsettled().await?), (None, 0));
     assert!(client.replay(&format!("{store}.dlq")).open().await?.next().await.is_some());
     Ok(())

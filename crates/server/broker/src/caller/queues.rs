@@ -11,7 +11,7 @@ use quipu_queues::delivery::Settlement;
 use quipu_queues::{DescribedPartition, Detail, QueueError, QueueRef, ReceiveCommand, Received};
 use quipu_runtime::Deadline;
 use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
-use quipu_types::queue::{self, Handling, QueueChange, SettleOutcome, Verdict};
+use quipu_types::queue::{Handling, QueueChange, SettleOutcome, Verdict};
 use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId};
 
 use super::audit::AdminCall;
@@ -109,30 +109,25 @@ impl Caller {
         self.audited(call.dry_run(request.is_validate_only), changing).await
     }
 
-    /// The queues that the caller may see, and the longest delay that a record of `topic` may have.
-    /// An empty `topic` or `name` matches all. A named topic needs `describe`; without one, the
-    /// delay is zero.
+    /// The queues that the caller may see. An empty `topic` or `name` matches all. A named topic
+    /// needs `describe`.
     pub async fn list_queues(
         &self,
         topic: &str,
         name: &str,
         deadline: Deadline,
-    ) -> Result<(Vec<NamedQueue>, Duration), LookupError> {
+    ) -> Result<Vec<NamedQueue>, LookupError> {
         // Skip the refresh if a single queue is requested and known. A gateway makes that lookup
         // for each of its requests, and a refresh would delay them all.
         if topic.is_empty() || name.is_empty() || self.rights()?.queues(topic, name).is_empty() {
             self.refresh_metadata(deadline).await;
         }
 
-        let mut delay_max = Duration::ZERO;
         if !topic.is_empty() {
-            let record = self.topics_named(vec![topic], deadline).await.swap_remove(0)?;
-            let config = self.broker().image().effective(&record);
-            let retention_ms = if config.cleanup.is_deleted() { config.retention_ms } else { None };
-            delay_max = queue::delay_max(retention_ms.map(Duration::from_millis));
+            self.topics_named(vec![topic], deadline).await.swap_remove(0)?;
         }
 
-        Ok((self.rights()?.queues(topic, name), delay_max))
+        Ok(self.rights()?.queues(topic, name))
     }
 
     /// Whether [`Self::describe_queues`] includes a queue.
@@ -155,7 +150,7 @@ impl Caller {
                 .check_may_see_group(name)?;
         }
 
-        let (queues, _) = self.list_queues(topic, name, deadline).await?;
+        let queues = self.list_queues(topic, name, deadline).await?;
         let rights = self.rights()?;
         let detail = if !topic.is_empty() && !name.is_empty() {
             Detail::WithOldest

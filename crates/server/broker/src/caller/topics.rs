@@ -91,8 +91,9 @@ impl Caller {
     ) -> Result<Offset, Guarded<DeleteRecordsError>> {
         let before =
             target.before.map_or_else(|| "its end".to_owned(), |offset| format!("offset {offset}"));
+        let forced = if target.is_forced { ", forced" } else { "" };
         let call = AdminCall::new("DeleteRecords", Action::Delete, &target.topic)
-            .detail(format!("partition {} before {before}", target.partition));
+            .detail(format!("partition {} before {before}{forced}", target.partition));
         self.guard_audited(call, self.broker().delete_records(target, deadline)).await
     }
 

@@ -74,6 +74,10 @@ pub enum ProduceError {
     #[error("{}", invalid_message(.0))]
     #[op(InvalidRecord, effect = None, record? = _0.first().map(|first| first.index))]
     InvalidRecords(Vec<InvalidRecord>),
+    /// Records have an invalid due time or ticket. The list is like that of `InvalidRecords`.
+    #[error("{}", invalid_message(.0))]
+    #[op(InvalidDelay, effect = None, record? = _0.first().map(|first| first.index))]
+    InvalidDelays(Vec<InvalidRecord>),
     /// The batch cannot be decompressed, or is too large when decompressed. No reader could read
     /// past it.
     #[error("the batch cannot be decompressed: {}{}", .0, decompress_hint(.0))]
@@ -123,10 +127,14 @@ impl From<ValidationError> for ProduceError {
 }
 
 impl ProduceError {
-    /// The records that fail schema validation. Empty for all other errors.
+    /// The records that fail schema validation or have an invalid delay. Empty for other errors.
     #[must_use]
     pub fn invalid_records(&self) -> &[InvalidRecord] {
-        if let Self::InvalidRecords(records) = self { records } else { &[] }
+        if let Self::InvalidRecords(records) | Self::InvalidDelays(records) = self {
+            records
+        } else {
+            &[]
+        }
     }
 
     /// Whether the batch was rejected because earlier sequences of its producer are missing.

@@ -6,6 +6,8 @@
 //! blocking pool with limited concurrency, so that one client does not delay other clients.
 //! Compression at the leader is part of the inspection, and counts against the same budgets.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use quipu_compression::{DecompressError, with_decompressed};
 use quipu_node::Known;
@@ -19,6 +21,7 @@ use quipu_types::record::{
 };
 
 use super::compress::{self, Attempt};
+use super::delays::DelayCheck;
 use super::{ProduceEntry, ProduceError};
 use crate::Broker;
 
@@ -53,6 +56,8 @@ pub(super) struct Findings {
     /// Whether the topic is an event store, and every record is a dead letter that is being
     /// redriven.
     pub(super) is_redrive: bool,
+    /// Whether a record may have a due time or a ticket.
+    may_have_delays: bool,
     /// The result of compressing the batch, after any correction.
     compression: Option<Attempt>,
 }
@@ -76,6 +81,8 @@ struct UninspectedBatch {
     is_for_store: bool,
     /// The codec with which to compress the batch.
     compression: Option<Codec>,
+    /// `None` if the batch cannot be routed.
+    delays: Option<DelayCheck>,
 }
 
 impl Broker {
@@ -90,8 +97,9 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<Vec<Inspected>, ProduceError> {
         let mut results = Vec::with_capacity(entries.len());
+        let now = self.node.cluster_time();
         let mut uninspected: Vec<UninspectedBatch> =
-            entries.iter().map(|entry| self.prepare_inspection(entry, known)).collect();
+            entries.iter().map(|entry| self.prepare_inspection(entry, known, now)).collect();
         inspect_inline(&uninspected, &mut results).await;
         uninspected.drain(..results.len());
 
@@ -120,12 +128,18 @@ impl Broker {
     }
 
     /// Adds to a batch what its topic's settings require of the inspection.
-    fn prepare_inspection(&self, entry: &ProduceEntry, known: &Known) -> UninspectedBatch {
+    fn prepare_inspection(
+        &self,
+        entry: &ProduceEntry,
+        known: &Known,
+        now: TimestampMs,
+    ) -> UninspectedBatch {
         let mut uninspected = UninspectedBatch {
             batch: entry.batch.clone(),
             timestamps: TimestampType::Create,
             corrects_max_timestamp: entry.corrects_max_timestamp,
             is_for_store: false,
+            delays: None,
             compression: None,
         };
         // A batch that cannot be routed is rejected after the inspection.
@@ -135,6 +149,8 @@ impl Broker {
             uninspected.is_for_store = config.is_store;
             uninspected.compression =
                 self.inner.compression.choose(entry.topic, config, &entry.batch);
+            let image = Arc::clone(&known.image);
+            uninspected.delays = Some(DelayCheck { image, topic: route.topic, now });
         }
         uninspected
     }
@@ -190,6 +206,12 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
 
     let check = |section: &[u8]| {
         let mut inspected = check_records(uninspected, section).map_err(ProduceError::Record);
+        if inspected.as_ref().is_ok_and(|findings| findings.may_have_delays)
+            && let Err(error) = check_delays(uninspected, section)
+        {
+            inspected = Err(error);
+        }
+
         let mut cost = section.len();
         if let (Ok(findings), Some(codec)) = (&mut inspected, uninspected.compression) {
             let batch = findings.corrected.as_ref().unwrap_or(&uninspected.batch);
@@ -210,15 +232,25 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
 /// Checks the records of a batch, given its decompressed `section`.
 fn check_records(uninspected: &UninspectedBatch, section: &[u8]) -> Result<Findings, RecordError> {
     match uninspected.batch.inspect(section, uninspected.timestamps) {
-        Ok(Inspection { first_without_key }) => {
+        Ok(Inspection { first_without_key, has_delays: may_have_delays }) => {
             let is_redrive = uninspected.is_for_store && is_redrive(&uninspected.batch, section);
-            Ok(Findings { first_without_key, is_redrive, ..Findings::default() })
+            Ok(Findings { first_without_key, is_redrive, may_have_delays, ..Findings::default() })
         }
         Err(RecordError::Timestamp { .. }) if uninspected.corrects_max_timestamp => {
             correct_max_timestamp(&uninspected.batch, section)
         }
         Err(error) => Err(error),
     }
+}
+
+fn check_delays(uninspected: &UninspectedBatch, section: &[u8]) -> Result<(), ProduceError> {
+    let Some(check) = &uninspected.delays else { return Ok(()) };
+    let batch = &uninspected.batch;
+    // With this type, the iterator ignores the timestamps, which may be replaced or corrected.
+    let attributes = batch.header().attributes
+        | BatchHeader::attributes(batch.codec(), TimestampType::LogAppend);
+    let header = BatchHeader { attributes, ..*batch.header() };
+    check.run(RecordsIter::new(header, Bytes::copy_from_slice(section)))
 }
 
 fn is_redrive(batch: &ValidatedBatch, section: &[u8]) -> bool {
@@ -246,7 +278,12 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
     header.seal(&mut bytes);
     let corrected =
         ValidatedBatch::parse(bytes.freeze()).expect("a higher max_timestamp keeps a header valid");
-    Ok(Findings { first_without_key, corrected: Some(corrected), ..Findings::default() })
+    Ok(Findings {
+        first_without_key,
+        corrected: Some(corrected),
+        may_have_delays: true,
+        ..Findings::default()
+    })
 }
 
 /// Inspects a batch in the same way as a request with a single batch.
@@ -257,6 +294,7 @@ pub(super) fn alone(batch: &ValidatedBatch, timestamps: TimestampType) -> Inspec
         timestamps,
         corrects_max_timestamp: false,
         is_for_store: false,
+        delays: None,
         compression: None,
     }];
     let mut found = Vec::new();

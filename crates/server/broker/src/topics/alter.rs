@@ -54,8 +54,10 @@ impl Broker {
 /// Whether a change of settings lowers a limit of retention or compaction, or turns one of them on.
 /// A limit counts even while it is not in effect, because a concurrent request could turn it on.
 pub(crate) fn deletes_sooner(before: &TopicConfig, after: &TopicConfig) -> bool {
+    let held_ms = |config: &TopicConfig| config.lifetime().held_ms().unwrap_or(u64::MAX);
     after.retention_ms.unwrap_or(u64::MAX) < before.retention_ms.unwrap_or(u64::MAX)
         || after.retention_bytes.unwrap_or(u64::MAX) < before.retention_bytes.unwrap_or(u64::MAX)
+        || held_ms(after) < held_ms(before)
         || after.compaction_lag_min_ms < before.compaction_lag_min_ms
         || after.tombstone_ms < before.tombstone_ms
         || after.timestamp_ahead_max_ms < before.timestamp_ahead_max_ms
@@ -74,6 +76,21 @@ mod tests {
         let strict = TopicConfig::default();
         let lenient = TopicConfig { timestamp_ahead_max_ms: 86_400_000, ..strict.clone() };
         assert!(deletes_sooner(&lenient, &strict) && !deletes_sooner(&strict, &lenient));
+    }
+
+    #[test]
+    fn a_shorter_wait_for_queues_deletes_sooner() {
+        let before = TopicConfig {
+            retention_ms: Some(60_000),
+            delay_max_ms: Some(300_000),
+            ..TopicConfig::default()
+        };
+        for after in [
+            TopicConfig { delay_max_ms: None, ..before.clone() },
+            TopicConfig { retention_waits_ms: 0, ..before.clone() },
+        ] {
+            assert!(deletes_sooner(&before, &after) && !deletes_sooner(&after, &before));
+        }
     }
 
     #[test]

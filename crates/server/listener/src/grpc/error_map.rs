@@ -131,6 +131,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidApproval
         | E::LevelUnsupported
         | E::WrongCluster
+        | E::RecordsHeld
         | E::GroupNotEmpty
         | E::UnknownMember
         | E::StaleMemberEpoch

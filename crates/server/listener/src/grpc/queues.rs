@@ -74,7 +74,7 @@ async fn change_queue(
 }
 
 async fn list(call: Call, request: v1::ListQueuesRequest) -> Handled<v1::ListQueuesResponse> {
-    let (named_queues, delay_max) =
+    let named_queues =
         call.caller.list_queues(&request.topic, &request.name, call.deadline).await?;
     let queues = named_queues
         .into_iter()
@@ -83,7 +83,7 @@ async fn list(call: Call, request: v1::ListQueuesRequest) -> Handled<v1::ListQue
             ..encode_queue(queue)
         })
         .collect();
-    Ok(v1::ListQueuesResponse { queues, delay_max_ms: millis(delay_max), error: None })
+    Ok(v1::ListQueuesResponse { queues, error: None })
 }
 
 async fn describe(
@@ -217,7 +217,7 @@ fn encode_locked_record((delivery, record): (Delivery, Record)) -> v1::LockedRec
 }
 
 fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
-    let DescribedPartition { queue, partition, summary, awaits_transaction, idle, oldest } =
+    let DescribedPartition { queue, partition, summary, awaits_transaction, held, idle, oldest } =
         description;
     let oldest = oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
         offset: entry.offset.get(),
@@ -241,6 +241,9 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         lost: summary.lost,
         is_full: summary.is_full,
         awaits_transaction,
+        held_bytes: held.map_or(0, |held| held.bytes),
+        hold_ends_in_ms: held.map(|held| held.ends_in_ms),
+        is_hold_urgent: held.is_some_and(|held| held.is_urgent),
         oldest_ready_ms: summary.oldest_ready_ms,
         idle_ms: idle.map(millis),
         oldest: oldest.collect(),

@@ -157,6 +157,7 @@ async fn delete_records(
         topic: target.topic,
         partition: validate::partition(target.partition),
         before: target.before_offset.map(Offset::new),
+        is_forced: request.force,
     });
 
     let deletions = targets.map(async |target| {

@@ -321,6 +321,8 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::Replication
         | ConfigKey::AutoCreate
         | ConfigKey::Streams
+        | ConfigKey::RetentionWaits
+        | ConfigKey::DelayMax
         | ConfigKey::KafkaTexts
         | ConfigKey::EventTypes => Ok(value.to_owned()),
         ConfigKey::Compression => match value {
@@ -399,6 +401,8 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::Replication(_)
         | Setting::AutoCreate(_)
         | Setting::Streams(_)
+        | Setting::RetentionWaits(_)
+        | Setting::DelayMax(_)
         | Setting::Compression(_)
         | Setting::KafkaTexts(_)
         | Setting::EventTypes(_) => setting.value(),

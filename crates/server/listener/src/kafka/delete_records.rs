@@ -35,6 +35,7 @@ impl Deletion {
             topic: topic.name.to_string(),
             partition: partition_index(partition.partition_index),
             before,
+            is_forced: false,
         };
         Self { topic: topic.id, target }
     }

@@ -117,11 +117,12 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::FencedEpoch => &[K::FencedLeaderEpoch],
         E::UnknownEpoch => &[K::UnknownLeaderEpoch],
         E::OffsetOutOfRange => &[K::OffsetOutOfRange],
+        E::RecordsHeld => &[K::PolicyViolation],
         E::RecordTooLarge => &[K::MessageTooLarge],
         E::RequestTooLarge => &[K::MessageTooLarge, K::InvalidCommitOffsetSize, K::InvalidRequest],
         E::InvalidTimestamp => &[K::InvalidTimestamp],
         E::InvalidAcks => &[K::InvalidRequiredAcks],
-        E::CorruptBatch | E::KeyRequired | E::InvalidRecord => &[K::InvalidRecord],
+        E::CorruptBatch | E::KeyRequired | E::InvalidRecord | E::InvalidDelay => &[K::InvalidRecord],
         E::UnsupportedCodec => &[K::UnsupportedCompressionType],
         // `DuplicateSequence` means that the batch is too old to be compared with the stored one.
         // It must not become `DuplicateSequenceNumber`, which clients take as an acknowledgement. A
@@ -228,6 +229,7 @@ mod tests {
             (A::CreateTopics, 7, E::ControllerUnavailable, 7),
             (A::CreatePartitions, 3, E::UnknownTopicId, 3),
             (A::DeleteRecords, 2, E::NotLeader, 6),
+            (A::DeleteRecords, 2, E::RecordsHeld, 44),
             (A::DeleteRecords, 2, E::DeadlineExceeded, 7),
             (A::Fetch, 17, E::Denied, 29),
             (A::Fetch, 17, E::CredentialExpired, 6),

@@ -196,7 +196,7 @@ fn error_response(call: &Call<'_>, index: i32, error: &ProduceError) -> Partitio
         let batch_index_error_message = response.error_message.clone();
         response.record_errors =
             vec![BatchIndexAndErrorMessage { batch_index, batch_index_error_message }];
-    } else if let ProduceError::InvalidRecords(records) = error {
+    } else if let records @ [_, ..] = error.invalid_records() {
         let errors = records.iter().map(|record| BatchIndexAndErrorMessage {
             batch_index: record.index,
             batch_index_error_message: Some(record.message.clone()),

@@ -218,6 +218,7 @@ impl BrokerSimEnv {
                 retention_bytes: topic.bytes,
                 segment_bytes: topic.segment_bytes,
                 segment_ms: 2_000,
+                retention_waits_ms: 2_000,
                 is_store: id == STORE,
                 compression: self.plan.has_compression().then_some(Codec::Lz4),
                 ..TopicConfig::for_replication(replication_factor)

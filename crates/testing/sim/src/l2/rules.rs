@@ -96,7 +96,13 @@ impl Watch for Rules {
                 self.context.count(Event::SlotChanged, format_args!("{check:?} is outdated"));
                 Ok(())
             }
-            (Command::Control(PartitionControl::Trim { partition, .. }), Outcome::Trimmed(_)) => {
+            (
+                Command::Control(
+                    PartitionControl::Trim { partition, .. }
+                    | PartitionControl::TrimUnlessHeld { partition, .. },
+                ),
+                Outcome::Trimmed(_),
+            ) => {
                 let (log_start, _) =
                     step.after.progress(*partition).expect("a trimmed partition is hosted");
                 checker.trimmed(*partition, log_start, step.after.kept_bytes(*partition))

@@ -80,7 +80,7 @@ impl Trouble {
             below
         };
         let topic = self.env.broker_env.topic_of(partition);
-        let asked = admin.delete_records(topic, partition.index.get(), Some(below));
+        let asked = admin.force_delete_records(topic, partition.index.get(), Some(below));
         let context = &self.env.cluster_env.context;
         match asked.await {
             Ok(start) => {
@@ -133,8 +133,8 @@ impl Trouble {
             let deadline = Deadline::after(process.clock(), Duration::from_secs(5));
             for partition in shard.partitions() {
                 let handle = shard.partition(partition);
-                let cut =
-                    handle.and_then(|handle| handle.retention_cut(limits, far, None, 16).ok()?);
+                let cut = handle
+                    .and_then(|handle| handle.retention_cut(limits, None, far, None, 16).ok()?);
                 let Some(to) = cut.map(|cut| cut.to) else { continue };
                 let (shard, command) = (shard.clone(), PartitionControl::Trim { partition, to });
                 self.env.cluster_env.spawn("wrong retention", async move {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_delivery::{Command, Queues};
-use quipu_partition::{AppendRefused, Appended, PartitionHandle, SlotCheck};
+use quipu_partition::{AppendRefused, Appended, Floor, PartitionHandle, SlotCheck};
 use quipu_shard::{Outcome, Ownership, Stage};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{LeaderEpoch, LogIndex, Offset, Progress, Term};
+use quipu_types::{LeaderEpoch, LogIndex, Offset, Progress, QueueId, Term};
 
 use super::producers::{KnownBatch, NextSequence, Producers};
 use crate::stop::{Step, Stop, check};
@@ -76,6 +76,17 @@ impl PartitionModel {
         self.batches.retain(|(_, end, _)| *end > start);
         self.queues.trim(Offset::new(start));
         self.progress()
+    }
+
+    pub(super) fn trim_unless_held(
+        &mut self,
+        to: Offset,
+        declared: &[(QueueId, Offset)],
+    ) -> Outcome {
+        match Floor::of(&self.queues, declared, self.progress()) {
+            Some(floor) if floor.offset < to => Outcome::Held(floor),
+            Some(_) | None => Outcome::Trimmed(self.trim(to)),
+        }
     }
 
     pub(super) fn append(&mut self, term: Term, batch: &ValidatedBatch) -> Outcome {

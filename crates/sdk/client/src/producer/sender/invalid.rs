@@ -1,4 +1,4 @@
-//! Removes the records that failed a topic's schema validation from their batch.
+//! Removes the records with an invalid value or an invalid delay from their batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,9 @@ impl InvalidRecords {
         }
         let batch_error = result.error.as_ref()?;
         let refusal = Error::from_proto(batch_error.clone(), address);
-        if refusal.code() != Some(ErrorCode::InvalidRecord) || refusal.retry() != Retry::Never {
+        let blames_records =
+            matches!(refusal.code(), Some(ErrorCode::InvalidRecord | ErrorCode::InvalidDelay));
+        if !blames_records || refusal.retry() != Retry::Never {
             return None;
         }
 

@@ -128,7 +128,7 @@ pub(super) async fn a_delayed_record_is_not_early_blocks_no_other_and_can_be_can
     // Another client creates the queue, so this one must not remember the rejection.
     Box::pin(it.builder.clone().connect()).await?.queues().declare(it.queue("q")).await?;
     let later = it.publish_after("later", HOUR).await?;
-    for delay in [HOUR + Duration::from_nanos(1), Duration::MAX] {
+    for delay in [2 * HOUR, Duration::MAX] {
         assert_fails(it.publish_after("too long", delay).await, ErrorCode::InvalidDelay);
     }
     let (queues, mut receiver, begun) = (it.client.queues(), it.receiver("q"), it.client.now());
@@ -174,6 +174,43 @@ pub(super) async fn waiting_until_handled_has_four_results(it: &Fixture) -> Resu
     let purged = it.client.publish(fee()).await?;
     queues.reset(&it.topic, "q", Start::Latest).await?;
     assert_eq!(queues.wait_settled(&queue, &purged, WAIT).await, Handling::Unknown);
+    Ok(())
+}
+
+pub(super) async fn only_a_forced_trim_deletes_unsettled_records(it: &Fixture) -> Result<()> {
+    let admin = it.client.admin();
+    it.create(1).await?;
+    it.publish(0, &["a", "b", "c"]).await?;
+    let mut receiver = it.open(it.queue("mail")).await?;
+
+    let error = admin.delete_records(&it.topic, 0, None).await.expect_err("the queue holds");
+    assert_eq!(error.code(), Some(ErrorCode::RecordsHeld), "{error}");
+    assert!(error.to_string().contains(r#"queue "mail""#), "{error}");
+
+    assert_eq!(value(&next(&mut receiver).await?.record), "a");
+    assert_eq!(admin.force_delete_records(&it.topic, 0, Some(1)).await?, 1);
+    assert_eq!(it.state("mail").await?.sum(|it| it.lost), 1);
+
+    it.client.queues().delete(&it.topic, "mail").await?;
+    assert_eq!(admin.delete_records(&it.topic, 0, None).await?, 3);
+    Ok(())
+}
+
+pub(super) async fn an_invalid_delay_fails_alone_and_a_worker_shortens_a_pause(
+    it: &Fixture,
+) -> Result<()> {
+    it.client.admin().create_topic(it.new_topic().set("delay-max", "1d")).await?;
+    let mut receiver = it.open(it.queue("q")).await?;
+    let producer = it.client.producer().linger(Duration::from_secs(1)).build()?;
+    let invalid = producer.enqueue(it.record("invalid").header("quipu-due", "soon")).await?;
+    let valid = producer.enqueue(it.record("valid")).await?;
+    assert_fails(invalid.await, ErrorCode::InvalidDelay);
+    valid.await?;
+
+    let queues = it.client.queues();
+    let deferral = next(&mut receiver).await?.receipt.defer(25 * HOUR);
+    assert_fails(queues.settle_one(deferral.clone()).await, ErrorCode::InvalidDelay);
+    assert_eq!(queues.settle_within_limit(&[deferral]).await.remove(0)?, SettleOutcome::Done);
     Ok(())
 }
 

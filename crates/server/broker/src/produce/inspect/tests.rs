@@ -130,6 +130,7 @@ fn with_correction(batch: &ValidatedBatch) -> Inspected {
         timestamps,
         corrects_max_timestamp: true,
         is_for_store: false,
+        delays: None,
         compression: None,
     };
     inspect(&uninspected, BATCH_PLAIN_BYTES_MAX).0
@@ -253,6 +254,7 @@ fn uninspected(batch: &ValidatedBatch) -> UninspectedBatch {
         timestamps,
         corrects_max_timestamp: false,
         is_for_store: false,
+        delays: None,
         compression: None,
     }
 }
