@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use prost::Message;
 use quipu_access::Token;
 use quipu_client::AccessChange::{DeleteUser, DisableUser, EnableUser};
-use quipu_proto::v1;
+use quipu_proto::{Rpc, v1};
 use quipu_testkit::{SlowDisk, metrics, not_run, until};
 
 use super::connection::{Connection, EXPIRED, UNAUTHENTICATED, denied, denied_unnamed, refused};
@@ -262,7 +263,7 @@ async fn a_disabled_user_changes_nothing_through_a_node_whose_disk_hangs() -> Re
     .await?;
 
     site.change(DisableUser("ana".into())).await?;
-    let reply = ana.call(topic("after")).await;
+    let reply = ana.call_raw(v1::CreateTopicRequest::PATH, topic("after").encode_to_vec()).await;
     let lookup = site.client.admin().describe_topic("after").await;
     ensure!(lookup.is_err_and(|error| error.is_not_found()), "{reply:?}");
     site.end();
