@@ -111,6 +111,7 @@ async fn run_node(
         reason = reason.wait() => bail!("{reason}"),
         name = signals.wait() => {
             tracing::info!(signal = name, "stopped while starting");
+            shutdown::start_watchdog();
             return Ok(());
         }
     };
@@ -120,6 +121,7 @@ async fn run_node(
         reason = reason.wait() => bail!("{reason}"),
         name = signals.wait() => {
             tracing::info!(signal = name, "stopping");
+            shutdown::start_watchdog();
             return shutdown::stop(node, &config, &tasks).await;
         }
     }
@@ -153,6 +155,7 @@ async fn run_node(
         name = signals.wait() => tracing::info!(signal = name, "stopping"),
     }
 
+    shutdown::start_watchdog();
     let stopping = async {
         clients.stop(CLIENTS_TIMEOUT).await;
         shutdown::stop(node, &config, &tasks).await

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quipu_consensus::RaftGroup;
 use quipu_runtime::TaskGroup;
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::time::Instant;
 
 use crate::config::Config;
@@ -17,6 +18,24 @@ use crate::{log_filter, service_manager};
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for all of the node's tasks to exit.
 const TASKS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the process may live after a signal. It is below the 90 s that systemd allows.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(80);
+
+/// Kills the process after [`EXIT_TIMEOUT`]. A timeout around [`stop`] would not suffice, because
+/// destructors and RocksDB's exit handler also wait for the disk.
+#[expect(clippy::disallowed_methods, reason = "the thread must outlive the runtime")]
+pub(crate) fn start_watchdog() {
+    let started = std::thread::Builder::new().name("watchdog".to_owned()).spawn(|| {
+        std::thread::sleep(EXIT_TIMEOUT);
+        tracing::error!("the shutdown hangs, so the node kills itself: check its disk");
+        // This has no effect on the first process of a container, which aborts instead.
+        let _ = kill_process(getpid(), Signal::KILL);
+        std::process::abort();
+    });
+    if let Err(error) = started {
+        tracing::warn!(%error, "the shutdown has no time limit");
+    }
+}
 
 /// Stops the node. Acknowledged data is already on disk, so an orderly shutdown is needed only to
 /// make failover quick.

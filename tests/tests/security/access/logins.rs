@@ -235,13 +235,7 @@ async fn a_disabled_user_changes_nothing_through_a_node_whose_disk_hangs() -> Re
     let disk = SlowDisk::create(dir.path().join("disk"))?;
     let mut site =
         Site::start(3, &["audit.enabled=false", "storage.checkpoint-interval=1s"]).await?;
-    let node = site.secured.cluster.node(3);
-    node.kill()?;
-    for (name, path) in disk.variables() {
-        node.set_variable(name, &path.to_string_lossy());
-    }
-    node.start()?;
-    site.secured.wait_healthy().await?;
+    restart_on_disk(&mut site, 3, &disk).await?;
 
     site.set_rules("ana", &["create:*"], &[]).await?;
     let ana = site.with_token(3, &site.token("ana").await?).await?;
@@ -267,5 +261,36 @@ async fn a_disabled_user_changes_nothing_through_a_node_whose_disk_hangs() -> Re
     let lookup = site.client.admin().describe_topic("after").await;
     ensure!(lookup.is_err_and(|error| error.is_not_found()), "{reply:?}");
     site.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a shutdown waits in vain for the disk"]
+async fn sigterm_ends_a_node_whose_audit_file_hangs() -> Result<()> {
+    if let Some(reason) = SlowDisk::unavailable_reason() {
+        not_run(&reason);
+        return Ok(());
+    }
+    let dir = tempfile::tempdir()?;
+    let disk = SlowDisk::create(dir.path().join("disk"))?;
+    let mut site = Site::start(1, &["audit.enabled=true"]).await?;
+    restart_on_disk(&mut site, 1, &disk).await?;
+
+    disk.set(Duration::from_secs(600))?;
+    let node = site.secured.cluster.node(1);
+    node.terminate(WAIT).await?;
+    ensure!(node.log().contains("the audit file was not flushed in time"));
+    site.end();
+    Ok(())
+}
+
+async fn restart_on_disk(site: &mut Site, id: u64, disk: &SlowDisk) -> Result<()> {
+    let node = site.secured.cluster.node(id);
+    node.kill()?;
+    for (name, path) in disk.variables() {
+        node.set_variable(name, &path.to_string_lossy());
+    }
+    node.start()?;
+    site.secured.wait_healthy().await?;
     Ok(())
 }

@@ -182,7 +182,7 @@ impl Caller {
     }
 
     /// Runs an operation that checks its own permissions, and returns once its outcome is in the
-    /// node's audit file.
+    /// node's audit file, unless the disk hangs.
     pub(super) fn audited<T, E: Refusable>(
         &self,
         call: AdminCall,
@@ -222,7 +222,7 @@ impl Caller {
                 Err(error) => add_failed_call(recorder, record, error),
             };
             if is_queued {
-                recorder.flush_queue().await;
+                Box::pin(self.broker().audit().flush_queue()).await;
             }
             result
         }

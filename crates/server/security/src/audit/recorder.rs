@@ -176,7 +176,7 @@ impl Recorder {
         }
     }
 
-    /// Queues a record. It is on disk after the next [`Self::flush_queue`].
+    /// Queues a record. It is on disk after the next flush.
     pub fn add(&self, record: Record) {
         let mut queue = self.queue.lock();
         if queue.records.len() < QUEUE_MAX {
@@ -380,7 +380,7 @@ impl Recorder {
     }
 
     /// Flushes the queued records to disk. Concurrent calls share one flush. Cancel-safe.
-    pub async fn flush_queue(self: &Arc<Self>) {
+    pub(super) async fn flush_queue(self: &Arc<Self>) {
         self.flush(FlushScope::Queue).await;
     }
 

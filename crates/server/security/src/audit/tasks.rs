@@ -24,6 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often a requested flush checks that it can still complete.
 const FLUSH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a call or a shutdown waits for the local file. It allows for four slow flushes.
+const FILE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of the periodic report of a head.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -116,13 +118,20 @@ impl AuditLog {
         let Some(recorder) = self.recorder() else { return };
         record_node_event(recorder, Record::STOP);
         // If the flush does not complete, the next start sends the remaining records.
-        self.flush(wait).await;
+        wait_for_file(Box::pin(self.flush(wait))).await;
     }
 
     /// Writes to the local file what the last requests recorded after [`Self::stop`].
     pub async fn close(&self) {
         if let Some(recorder) = self.recorder() {
-            recorder.end_interval().await;
+            wait_for_file(recorder.end_interval()).await;
+        }
+    }
+
+    /// Flushes the queued records to the local file. If the disk hangs, they wait in memory.
+    pub async fn flush_queue(&self) {
+        if let Some(recorder) = self.recorder() {
+            wait_for_file(recorder.flush_queue()).await;
         }
     }
 
@@ -206,6 +215,12 @@ impl AuditLog {
             }
         }
         is_reported
+    }
+}
+
+async fn wait_for_file(flush: impl Future) {
+    if tokio::time::timeout(FILE_TIMEOUT, flush).await.is_err() {
+        tracing::warn!("the audit file was not flushed in time; its last records may be lost");
     }
 }
 
