@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_consensus::CallError;
-use quipu_metadata::{MetadataError, PartitionMove};
+use quipu_metadata::{MetadataError, PartitionMove, wait_while};
 use quipu_node::{Node, Payload, calls};
 use quipu_partition::{InvalidCheckpoint, PartitionCheckpoint};
 use quipu_runtime::Deadline;
@@ -278,16 +278,9 @@ impl IncomingMove<'_> {
     ) -> Result<Outcome, MoveError> {
         let node = self.local.leader_of(self.from).ok_or(MoveError::NoSource(self.from))?;
         // A leader that is cut off from its followers may not learn that it was replaced.
-        let replaced = async {
-            while self.local.leader_of(self.from).is_none_or(|leader| leader == node) {
-                tokio::time::sleep(LEADER_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            outcome = Box::pin(self.send_to_source(node, command)) => outcome,
-            () = replaced => Err(ControlError::LeadershipLost.into()),
-        }
+        let may_lead = || self.local.leader_of(self.from).is_none_or(|leader| leader == node);
+        let sending = wait_while(LEADER_INTERVAL, may_lead, self.send_to_source(node, command));
+        sending.await.ok_or(ControlError::LeadershipLost)?
     }
 
     async fn send_to_source(
