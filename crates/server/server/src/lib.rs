@@ -116,27 +116,30 @@ async fn run_node(
         }
     };
 
-    tokio::select! {
-        () = node.wait_ready() => {}
-        reason = reason.wait() => bail!("{reason}"),
+    let is_ready = tokio::select! {
+        () = node.wait_ready() => true,
+        // The reason stays set, and is handled below.
+        _ = reason.wait() => false,
         name = signals.wait() => {
             tracing::info!(signal = name, "stopping");
             shutdown::start_watchdog();
             return shutdown::stop(node, &config, &tasks).await;
         }
-    }
+    };
 
-    let HttpPorts { schema_registry, http } = std::mem::take(&mut node.http_ports);
-    on_ready(Ready {
-        elapsed: clock.monotonic(),
-        cluster: node.broker.cluster_id(),
-        node: node.broker.node(),
-        kafka: node.kafka.clone(),
-        schema_registry,
-        http,
-        listeners: node.listeners.clone(),
-        clients: clients.clone(),
-    });
+    if is_ready {
+        let HttpPorts { schema_registry, http } = std::mem::take(&mut node.http_ports);
+        on_ready(Ready {
+            elapsed: clock.monotonic(),
+            cluster: node.broker.cluster_id(),
+            node: node.broker.node(),
+            kafka: node.kafka.clone(),
+            schema_registry,
+            http,
+            listeners: node.listeners.clone(),
+            clients: clients.clone(),
+        });
+    }
 
     tokio::select! {
         reason = reason.wait() => {
