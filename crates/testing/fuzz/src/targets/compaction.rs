@@ -39,6 +39,10 @@ fn check(input: &[u8]) -> Verdict {
         // Such a batch is rejected before it is stored.
         return Verdict::Refused;
     }
+    if batch.header().is_control() {
+        // No producer can store a marker, and compaction does not treat one by its key.
+        return Verdict::Refused;
+    }
     let disk = disk();
     let mut log = open(&disk, Offset::ZERO, LogEnd::default()).expect("an empty log opens");
     for batch in [&batch, &batch, &samples::batch(1, &[0; 400]), &samples::batch(1, b"grows")] {
