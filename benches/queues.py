@@ -2,18 +2,16 @@
 """Measures queues on three nodes with default settings. RabbitMQ needs Go and micromamba.
 
     cargo xtask setup --release && cargo build --release && cargo build --release -p quipu-benches --bin queue_pace
-    python3 benches/queues.py --baseline OLDER_QUIPU [receive] [publish] [memory]
+    python3 benches/queues.py --baseline OLDER_QUIPU [receive] [publish]
 
 The rounds of the contenders alternate. Each figure is a median, followed by the lowest and the highest.
 """
 
 import argparse
-import re
 import socket
 import statistics
 import subprocess
 import sys
-import time
 from functools import partial
 from pathlib import Path
 
@@ -130,29 +128,6 @@ def publish(args):
         compare(args, contenders, [tuple(contenders)])
 
 
-def memory(args):
-    """The resident memory of each node, before and after a queue admits delayed records."""
-
-    def resident() -> list[float]:
-        # The allocator returns free memory within 10 s.
-        time.sleep(3 * args.seconds)
-        texts = (Path(f"/proc/{it.child.pid}/status").read_text() for it in cluster.nodes.values())
-        return [int(re.search(r"VmRSS:\s*(\d+)", text)[1]) / 1024 for text in texts]
-
-    def delayed() -> int:
-        return cluster.query("queue", "describe", "bench")["delayed"]
-
-    with cluster_of(args.quipu) as cluster:
-        cluster.quipu("topic", "create", "later", "--partitions=36")
-        cluster.run([args.client, "delay", "later", str(args.records), "0"])
-        before = resident()
-        cluster.quipu("queue", "create", "bench", "--topic=later")
-        until("an entry for each record", lambda: delayed() == args.records)
-        after = resident()
-        report(f"a node with {args.records:,} entries (MiB)", after)
-        report("more than without the queue (MiB)", [a - b for a, b in zip(after, before)])
-
-
 def main(about: str, client: str, functions: tuple, sizes: dict[str, int]) -> None:
     parts = {it.__name__: it for it in functions}
     parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawTextHelpFormatter)
@@ -169,4 +144,4 @@ def main(about: str, client: str, functions: tuple, sizes: dict[str, int]) -> No
 
 if __name__ == "__main__":
     defaults = {"records": 1_000_000, "rabbitmq-records": 50_000, "handlers": 256}
-    main(__doc__, "queue_pace", (receive, publish, memory), defaults)
+    main(__doc__, "queue_pace", (receive, publish), defaults)

@@ -347,9 +347,13 @@ CONSUMERS = Dashboard(
             graph("Deleted before they were settled", [
                 Query(f"sum by (queue, topic) (increase(quipu_queue_lost_total{{{QUEUE}}}{RATE}))", "{{queue}} {{topic}}"),
             ], "Unsettled records that retention or a trim deleted.", width=12, runbooks=["QueueLostData"]),
+            graph("Age of the oldest unsettled record", [
+                Query(f"max by (queue, topic) (quipu_queue_unsettled_age_seconds{{{QUEUE}}})", "{{queue}} {{topic}}"),
+            ], "It also grows while a record is locked, retrying or blocked.", "s", width=12,
+                  runbooks=["QueueRecordOld"]),
             graph("Kept beyond the retention time", [
                 Query(f"sum by (holder, topic) (quipu_retention_held_bytes{{{QUEUE}}})", "{{holder}} {{topic}}"),
-            ], "Retention waits for the unsettled records of these queues.", "bytes", width=24,
+            ], "Retention waits for the unsettled records of these queues.", "bytes", width=12,
                   runbooks=["RetentionHeld"]),
             graph("Dead letters that could not be stored", [
                 Query(f"sum by (queue, topic) (quipu_queue_unstored_dead_letters{{{QUEUE}}})", "{{queue}} {{topic}}"),
@@ -575,8 +579,9 @@ WORKFLOWS = Dashboard(
         Row("Streams", [
             graph("Conflicts", [Query(rate("quipu_stream_conflicts_total", CLUSTER, "instance"), "{{instance}}")],
                   "Appends that expected another revision. Their writers usually retry.", "ops", width=12),
-            graph("Index lag", [Query(f"sum by (instance) (quipu_stream_index_lag{{{CLUSTER}}})", "{{instance}}")],
-                  "Events that a node has not indexed yet.", width=12, runbooks=["StreamIndexBehind"]),
+            graph("Index lag", [Query(f"sum by (instance) (quipu_stream_index_lag{{{CLUSTER}}})", "{{instance}} streams"),
+                                Query(f"sum by (instance) (quipu_delay_index_lag{{{CLUSTER}}})", "{{instance}} delays")],
+                  "Events that a node has not indexed yet.", width=12, runbooks=["IndexBehind"]),
         ]),
     ],
 )

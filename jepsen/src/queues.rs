@@ -1,9 +1,11 @@
 //! The publishers and receivers of a queue, which run as processes of `chaos-service`.
 
+mod operator;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 use quipu_client::queue::{Locked, NewQueue, SettleOutcome};
 use quipu_client::{Client, NewRecord, NewTopic};
 use quipu_runtime::Rng;
@@ -22,6 +24,10 @@ const SETTINGS: [(&str, &str); 3] =
 const LOCK: Seconds = Seconds { usual: 3, patient: 30 };
 /// Few keys, so that most retries block later records.
 const KEYS: u64 = 32;
+/// More records of one key than get an entry.
+const BURST_RECORDS: usize = 48;
+/// The longest delay.
+const DELAY_MS: u64 = 10_000;
 /// The pause after each round of ten records.
 const PACE: Duration = Duration::from_millis(250);
 
@@ -30,7 +36,7 @@ pub(crate) type Log = fn(&Note) -> Result<()>;
 
 /// Creates the topic and its queue.
 pub(crate) async fn create(client: &Client, patience: Patience) -> Result<()> {
-    client.admin().create_topic(NewTopic::new(TOPIC).partitions(3)).await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(4)).await?;
     let lock = format!("{}s", LOCK.with(patience).as_secs());
     let queue = NewQueue::new(TOPIC, QUEUE).set("lock", lock.as_str());
     let queue = SETTINGS.into_iter().fold(queue, |queue, (key, value)| queue.set(key, value));
@@ -38,27 +44,53 @@ pub(crate) async fn create(client: &Client, patience: Patience) -> Result<()> {
     Ok(())
 }
 
-/// Publishes records, and delays one in ten by up to 10 s.
+/// Publishes records, and acts as an operator.
 ///
 /// # Errors
 /// The first failure, after which the process is restarted.
-pub async fn publish(client: &Client, log: Log) -> Result<()> {
-    let publish_one = async |is_delayed: bool| {
-        let mut rng = Rng::from_entropy();
-        let key = rng.below(KEYS);
-        let due_ms = is_delayed.then(|| client.now().get() + rng.below(10_000).cast_signed());
-        let mut record = NewRecord::new(TOPIC, "task").key(key.to_string());
-        if let Some(due_ms) = due_ms {
-            record = record.header("quipu-due", due_ms.to_string());
-        }
-        let receipt = client.publish(record).await?;
-        let record = (receipt.partition, receipt.offset.context("the offset is not known")?);
-        log(&Note::Queue { record, step: Step::Published { key, due_ms } })
+pub async fn publish(client: &Client, patience: Patience, log: Log) -> Result<()> {
+    let publishing = Box::pin(publish_rounds(client, patience, log));
+    try_join(publishing, Box::pin(operator::run(client, patience, log))).await.map(drop)
+}
+
+/// Publishes a burst that parks its key, and then delays one record in ten.
+async fn publish_rounds(client: &Client, patience: Patience, log: Log) -> Result<()> {
+    let mut rng = Rng::from_entropy();
+    let publish_one = |key: u64, due_ms: Option<i64>| {
+        publish_task(client, task(key, due_ms), Step::Published { key, due_ms }, log)
     };
+    // A slow cluster would take minutes for the records of one key.
+    if patience == Patience::Usual {
+        let key = rng.below(KEYS);
+        try_join_all((0..BURST_RECORDS).map(|_| publish_one(key, None))).await?;
+    }
     loop {
-        try_join_all((0..10).map(|number| publish_one(number == 0))).await?;
+        let due_ms = client.now().get() + rng.below(DELAY_MS).cast_signed();
+        let round = (0..10).map(|at| publish_one(rng.below(KEYS), (at == 0).then_some(due_ms)));
+        try_join_all(round).await?;
         sleep(PACE).await;
     }
+}
+
+fn task(key: u64, due_ms: Option<i64>) -> NewRecord {
+    let record = NewRecord::new(TOPIC, "task").key(key.to_string());
+    match due_ms {
+        Some(due_ms) => record.header("quipu-due", due_ms.to_string()),
+        None => record,
+    }
+}
+
+/// Publishes a record, notes its first step, and returns its partition and offset.
+async fn publish_task(
+    client: &Client,
+    task: NewRecord,
+    step: Step,
+    log: Log,
+) -> Result<(u32, u64)> {
+    let receipt = client.publish(task).await?;
+    let record = (receipt.partition, receipt.offset.context("the offset is not known")?);
+    log(&Note::Queue { record, step })?;
+    Ok(record)
 }
 
 /// Runs four receivers.

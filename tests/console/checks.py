@@ -125,19 +125,19 @@ def a_group_is_reset(scene: Scene, tab: Tab) -> None:
     assert_equal([it["committed"] for it in scene.positions("nightly-report")], [42] * 6)
 
 
-def a_queue_is_purged_as_previewed_and_deleted(scene: Scene, tab: Tab) -> None:
+def a_queue_is_replayed_as_previewed_and_deleted(scene: Scene, tab: Tab) -> None:
     scene.quipu("pub", "letters", "--create", stdin="1\n2\n")
     scene.quipu("queue", "create", "printing", "--topic=letters")
     scene.quipu("pub", "letters", "3", "--after=1h")
     search(tab, "printing")
     expect(tab.page.get_by_label("Reasons")).to_contain_text(re.compile("no receiver.*not due yet"))
+    scene.quipu("sub", "letters", "--queue=printing", "-n", "2", "-o", "raw")
     tab.press("link", "Reset")
-    tab.type(tab.page.get_by_label("Continue from"), "end\n")
+    tab.type(tab.page.get_by_label("Replay from"), "1\n")
     expect(tab.page.get_by_label("Starts")).to_be_visible()
-    scene.quipu("pub", "letters", "4")
-    tab.press("button", "Skip 3 unsettled records")
+    tab.press("button", "Replay up to 2 records")
     expect(tab.page.get_by_role("dialog")).to_contain_text("Reset the queue")
-    assert_equal(scene.quipu("sub", "letters", "--queue=printing", "--until=end", "-o", "raw"), ["4"])
+    assert_equal(scene.quipu("sub", "letters", "--queue=printing", "--until=end", "-o", "raw"), ["2"])
     # Dead letters link to their reader as a group.
     tab.page.goto("/groups/printing")
     tab.press("link", "Delete")
@@ -201,7 +201,7 @@ POPULATED = [
     a_search_stops_and_continues,
     dead_letters_with_one_error_are_redriven,
     a_group_is_reset,
-    a_queue_is_purged_as_previewed_and_deleted,
+    a_queue_is_replayed_as_previewed_and_deleted,
     a_replay_copies_what_it_has_previewed,
     a_failed_compensation_is_found_and_retried,
     the_api_conforms_to_its_description,

@@ -3,7 +3,7 @@
 mod api;
 mod bad_input;
 mod changes;
-mod curl;
+pub(crate) mod curl;
 mod flows;
 mod logins;
 mod pages;

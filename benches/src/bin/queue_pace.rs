@@ -1,6 +1,6 @@
 //! The Quipu client of `benches/queues.py`: `queue_pace MODE TOPIC RECORDS SECONDS`.
 //!
-//! `fill` and `delay` publish records. `queue` and `group` run a worker named `bench` until it has
+//! `fill` publishes records. `queue` and `group` run a worker named `bench` until it has
 //! handled the records or the time is over, and print its records per second. The variable
 //! `HANDLERS` is its concurrency.
 
@@ -13,20 +13,17 @@ use quipu_client::{Client, Codec, ConsumerBuilder, NewRecord};
 use quipu_worker::Worker;
 
 const RECORD_BYTES: usize = 256;
-const HOUR_MS: i64 = 3_600_000;
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let [_, mode, topic, records, seconds] = &Vec::from_iter(std::env::args())[..] else {
-        bail!("usage: queue_pace fill|delay|queue|group TOPIC RECORDS SECONDS");
+        bail!("usage: queue_pace fill|queue|group TOPIC RECORDS SECONDS");
     };
     let (records, time) = (records.parse()?, Duration::from_secs(seconds.parse()?));
     let client = Client::builder(&std::env::var("QUIPU_SERVERS")?).connect().await?;
     let record = NewRecord::new(topic.as_str(), vec![b'x'; RECORD_BYTES]);
-    let due = (client.now().get() + HOUR_MS).to_string();
     match mode.as_str() {
         "fill" => fill(&client, record, records).await,
-        "delay" => fill(&client, record.header("quipu-due", due), records).await,
         "queue" => work(client.subscribe([topic.as_str()]).queue("bench"), records, time).await,
         "group" => work(client.subscribe([topic.as_str()]).group("bench"), records, time).await,
         _ => bail!("unknown mode {mode:?}"),

@@ -8,6 +8,7 @@ from itertools import islice
 import pytest
 from node import WAIT, until
 from quipu import Defer, EventConsumer, QuipuError, Reject, get_dlq_handler, publish, stream
+from quipu._event import Lock
 from quipu._http import nodes, route
 
 
@@ -70,6 +71,16 @@ def test_a_consumer_declares_only_what_it_was_given_and_no_deleted_queue(cluster
     with pytest.raises(QuipuError) as raised:
         asyncio.run(asyncio.wait_for(consumer.start(), WAIT))
     assert raised.value.code == "QUEUE_DELETED"
+
+
+def test_a_pause_beyond_the_limit_is_shortened(cluster, topic):
+    cluster.quipu("topic", "create", topic, "--config=delay-max=1d")
+    publish(topic, {})
+    queue = route(topic, "queues", "tests")
+    nodes().send("PUT", queue)
+    (delivery,) = nodes().send("POST", f"{queue}/receive", json={"wait": "10s"})["records"]
+    Lock(nodes(), queue, delivery).settle("defer", pause="2d")
+    assert cluster.figure(topic, "retrying") == [1]
 
 
 def test_records_that_are_not_json_reach_the_handler(cluster, topic):
@@ -156,10 +167,10 @@ def test_a_stop_waits_for_handlers_and_defers_those_that_hang(cluster, topic, na
     assert cluster.figure(topic, "unsettled") + cluster.figure(topic, "locked") == [1, 0]
 
 
-@pytest.mark.parametrize("cause", ["stop", "cancellation", "end of the loop", "stop of a thread"])
+@pytest.mark.parametrize("cause", ["stop", "cancellation", "end-of-the-loop", "stop-of-a-thread"])
 def test_stops_use_no_delivery(cluster, topic, cause):
     deliveries, released = [], threading.Event()
-    is_thread = cause == "stop of a thread"
+    is_thread = cause == "stop-of-a-thread"
 
     def blocking(event):
         deliveries.append(event.deliveries)
@@ -177,7 +188,7 @@ def test_stops_use_no_delivery(cluster, topic, cause):
         if cause == "cancellation":
             running.cancel()
             await asyncio.wait([running])
-        elif cause != "end of the loop":
+        elif cause != "end-of-the-loop":
             await consumer.stop()
 
     publish(topic, {})

@@ -25,6 +25,7 @@ paths:
         - $ref: "#/components/parameters/create"
         - { name: after, in: query, schema: { type: string }, description: "Queues deliver the event after this time, such as `10m`." }
         - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
+        - { name: Delay-Ticket, in: header, schema: { type: string }, description: "Instead of `after` or `at`: a ticket that the caller has drawn for this topic and key. It cancels the copies of all attempts." }
         - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
         - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
         - $ref: "#/components/parameters/idempotencyKey"
@@ -315,11 +316,11 @@ paths:
       summary: Cancel a delayed event
       description: >-
         The status is 409 if it is too late: the event may be delivered, or has been, unless it was cancelled before.
-        Needs `publish` on its topic.
+        It is 400 for a damaged ticket. Needs `publish` on its topic, and is safe to repeat.
       parameters:
         - { name: ticket, in: path, required: true, schema: { type: string } }
       responses:
-        "204": { description: No queue will deliver the event. }
+        "204": { description: No queue will deliver an event with this ticket. }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
   /v1/topics/{topic}/streams/{stream}:
@@ -571,7 +572,7 @@ components:
         topic: { type: string }
         partition: { type: integer }
         offset: { type: integer, format: int64 }
-        ticket: { type: [string, "null"], description: "With `after` or `at`: it cancels the event." }
+        ticket: { type: [string, "null"], description: "Of a delayed event: it cancels the event. With `after` or `at`, it is null if a store already had the event." }
         handling: { enum: [handled, not_handled, pending, unknown], description: With `handled_by`. }
         is_duplicate: { type: boolean, description: "For a store: whether it already had the event." }
         first_revision: { type: integer, format: int64, description: Of an append. }

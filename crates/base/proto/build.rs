@@ -61,6 +61,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .generate_default_stubs(true)
         .bytes(".")
         .btree_map(".")
+        .skip_debug([".quipu.v1.CancelDelayedRequest"])
         .boxed(".quipu.v1.AccessChange.change.set_issuer");
     for message in pool.all_messages().filter(is_printable) {
         let path = format!(".{}", message.full_name());

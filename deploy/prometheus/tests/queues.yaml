@@ -24,6 +24,27 @@ tests:
               description: 'A record in queue billing of topic fees has been ready for 15m 0s, and no receiver has taken it.'
               runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
 
+  - name: 'QueueRecordOld: fires above an hour, and clears when the record is settled'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_unsettled_age_seconds{cluster="a",topic="fees",queue="billing",job="quipu",instance="quipu-1"}'
+        values: '3000+60x20 0x5'
+    alert_rule_test:
+      - alertname: QueueRecordOld
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: QueueRecordOld
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: fees, queue: billing}
+            exp_annotations:
+              summary: 'Queue billing of fees has an old record'
+              description: 'A record in queue billing of topic fees has been due for 1h 7m 0s, and is not settled.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueRecordOld.md
+      - alertname: QueueRecordOld
+        eval_time: 22m
+        exp_alerts: []
+
   - name: 'QueueStuck: ignores one failure, and keeps firing while the record is locked again'
     interval: 1m
     input_series:

@@ -95,7 +95,7 @@ tests:
               description: 'A rule has failed, or the file is invalid. The log of the process has the cause.'
               runbook_url: https://quipu.example/docs/runbooks/RulesFailing.md
 
-  - name: 'StreamIndexBehind: one node stays behind, and one catches up'
+  - name: 'IndexBehind: one node stays behind, and one catches up'
     interval: 1m
     input_series:
       - series: 'quipu_stream_index_lag{cluster="a",instance="quipu-1"}'
@@ -103,14 +103,54 @@ tests:
       - series: 'quipu_stream_index_lag{cluster="a",instance="quipu-2"}'
         values: '5000x5 20x15'
     alert_rule_test:
-      - alertname: StreamIndexBehind
+      - alertname: IndexBehind
         eval_time: 9m
         exp_alerts: []
-      - alertname: StreamIndexBehind
+      - alertname: IndexBehind
         eval_time: 11m
         exp_alerts:
           - exp_labels: {component: quipu, severity: warning, cluster: a, instance: quipu-1}
             exp_annotations:
-              summary: 'The index of streams on quipu-1 is behind'
-              description: 'Appends and reads wait or fail in the partitions that this node leads and has not indexed.'
-              runbook_url: https://quipu.example/docs/runbooks/StreamIndexBehind.md
+              summary: 'An index on quipu-1 is behind'
+              description: 'Streams and delayed records wait in the partitions that this node leads and has not indexed.'
+              runbook_url: https://quipu.example/docs/runbooks/IndexBehind.md
+
+  - name: 'IndexBehind: the index of delays stays behind on one node'
+    interval: 1m
+    input_series:
+      - series: 'quipu_delay_index_lag{cluster="a",instance="quipu-1"}'
+        values: '2000000x20'
+      - series: 'quipu_delay_index_lag{cluster="a",instance="quipu-2"}'
+        values: '5000x20'
+    alert_rule_test:
+      - alertname: IndexBehind
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: IndexBehind
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, instance: quipu-1}
+            exp_annotations:
+              summary: 'An index on quipu-1 is behind'
+              description: 'Streams and delayed records wait in the partitions that this node leads and has not indexed.'
+              runbook_url: https://quipu.example/docs/runbooks/IndexBehind.md
+
+  - name: 'IndexBehind: one node keeps failing, and one fails once'
+    interval: 1m
+    input_series:
+      - series: 'quipu_index_failures_total{cluster="a",instance="quipu-1"}'
+        values: '0+240x20'
+      - series: 'quipu_index_failures_total{cluster="a",instance="quipu-2"}'
+        values: '0 1x19'
+    alert_rule_test:
+      - alertname: IndexBehind
+        eval_time: 9m
+        exp_alerts: []
+      - alertname: IndexBehind
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, instance: quipu-1}
+            exp_annotations:
+              summary: 'An index on quipu-1 is behind'
+              description: 'Streams and delayed records wait in the partitions that this node leads and has not indexed.'
+              runbook_url: https://quipu.example/docs/runbooks/IndexBehind.md

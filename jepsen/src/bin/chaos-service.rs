@@ -76,7 +76,7 @@ fn serve() -> Result<()> {
             }
             "forgets" => forget(orders, patience).await?,
             "appends" => streams::write(&client, note).await?,
-            "enqueues" => queues::publish(&client, note).await?,
+            "enqueues" => queues::publish(&client, patience, note).await?,
             "receives" => queues::receive(&client, patience, note).await?,
             _ => bail!("unknown behavior {behavior:?}"),
         }

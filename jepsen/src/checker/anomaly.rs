@@ -103,6 +103,7 @@ anomalies! {
     AckedAndDead = "Q3", "acked-and-dead", "A record of a queue has a dead letter although a handler's ack was confirmed.";
     KeyOrder = "Q4", "key-order", "A queue delivered a record while an earlier record of its key was unsettled.";
     Early = "Q5", "early", "A queue delivered a delayed record before its due time.";
+    WithdrawnDelivered = "Q6", "withdrawn-delivered", "A queue delivered a record that was cancelled or dropped.";
     LogStartWentBack = "R1", "log-start-went-back", "The log start decreased.";
     DeletedTooEarly = "R2", "deleted-too-early", "Records were deleted although no rule allowed their deletion.";
     BelowStart = "R3", "read-below-start", "A read below the log start got a wrong response, or a read inside the log got an \

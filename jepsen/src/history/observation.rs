@@ -298,6 +298,18 @@ pub enum Step {
     Exhausted { at_ms: i64 },
     /// Its dead letter was read at the end of the run.
     Dead,
+    /// Its cancellation or its drop is about to be sent.
+    Withdrawing,
+    /// That cancellation was confirmed.
+    Cancelled,
+    /// That drop was confirmed.
+    Dropped { at_ms: i64 },
+    /// An operator is about to run it or dead-letter it.
+    Taking { at_ms: i64 },
+    /// Its partition is about to be reset to the offset `start`.
+    Replaying { start: u64 },
+    /// The records before it are about to be purged.
+    Purging,
 }
 
 /// Partitions that a member was assigned, released or lost.

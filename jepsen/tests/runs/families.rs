@@ -69,9 +69,15 @@ fn a_queue_settles_every_record_while_leaders_receivers_and_clusters_are_killed(
     let faults = ["--begin", "queues", "--faults", "kill-leader,kill-all"];
     let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", &seed(9)]].concat())?;
     let notes = &result["report"]["notes"];
-    for (name, least) in
-        [("records", 1_000), ("delayed", 100), ("redelivered", 100), ("dead_letters", 10)]
-    {
+    for (name, least) in [
+        ("records", 1_000),
+        ("delayed", 100),
+        ("redelivered", 100),
+        ("dead_letters", 10),
+        ("cancelled", 20),
+        ("dropped", 5),
+        ("replayed", 1),
+    ] {
         assert!(notes[format!("queue_{name}")].as_u64() >= Some(least), "{name}: {notes}");
     }
     Ok(())

@@ -156,8 +156,9 @@ async fn queues_stores_and_sagas_continue_from_the_backup_point() -> Result<()> 
     for value in ["locked", "settled", "ready"] {
         old.publish(NewRecord::new(TOPIC, value)).await?;
     }
-    old.publish(old.queues().delay(NewRecord::new(TOPIC, "later"), Duration::from_hours(1)).await?)
-        .await?;
+    let (delayed, _) =
+        old.queues().delay(NewRecord::new(TOPIC, "later"), Duration::from_hours(1)).await?;
+    old.publish(delayed).await?;
     let event = |id: &'static str| vec![NewRecord::new("cases", id).header("ce_id", id)];
     old.admin().create_topic(NewTopic::store("cases").partitions(2)).await?;
     old.streams().append("cases", "a", Expected::NoStream, event("1")).await?;

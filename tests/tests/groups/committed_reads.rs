@@ -120,6 +120,14 @@ async fn check_readers(cluster: &Cluster, client: &Client, expected: &[u64]) -> 
     }
     let queue = operator.run(&["queue", "describe", &name, "-o", "json"]).await?.good()?.json()?;
     ensure!((queue["state"] == "awaits-transaction") != expected.contains(&json!([8])), "{queue}");
+    if queue["state"] == "awaits-transaction" {
+        until("the age of the hidden record", WAIT, async || {
+            let queue = client.queues().describe(Some(TOPIC), Some(name.as_str())).await?.remove(0);
+            ensure!(queue.partitions.iter().any(|it| it.unsettled_age_ms > 0), "no age");
+            Ok(())
+        })
+        .await?;
+    }
     for (method, path) in [
         ("GET", "topics/fees/records".to_owned()),
         ("POST", format!("groups/http-{name}/receive?topic=fees")),

@@ -212,6 +212,28 @@ async fn a_sample_has_all_events_of_its_keys_and_is_not_copied_again() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delayed_event_is_copied_only_on_request() -> Result<()> {
+    for (setting, copies) in [("", 1), (", delayed: skip", 1), (", delayed: copy", 2)] {
+        let scene = Scene::new().await?;
+        let topic = scene.cluster.topic();
+        let target = format!("{topic}.copy");
+        scene.client.admin().create_topic(NewTopic::new(&target)).await?;
+        scene
+            .client
+            .publish(NewRecord::new(topic, "a").partition(0).header("quipu-due", "0"))
+            .await?;
+        scene.client.publish(NewRecord::new(topic, "b").partition(1)).await?;
+
+        scene.finish(scene.start(&format!("topic: {{to: {target}{setting}}}"))?).await?;
+        ensure!(read_all(&scene.client, &target).await?.len() == copies, "{setting:?}");
+        if setting.is_empty() {
+            ensure!(read_all(&scene.client, &format!("{topic}.dlq")).await?.len() == 1);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sink_that_cannot_start_ends_the_command_with_advice() -> Result<()> {
     let scene = Scene::new().await?;
     for (kind, code, advice) in [

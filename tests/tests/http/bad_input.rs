@@ -20,6 +20,7 @@ POST topics/bad/events?kye=a | | 400 MALFORMED kye
 POST topics/bad/events?key=R&D | | 400 MALFORMED D
 POST topics/bad/events?after=soon | | 400 MALFORMED after
 POST topics/bad/events?after=1s&at=0 | | 400 MALFORMED at
+POST topics/bad/events | Delay-Ticket: bad~0~1~2~3 | 400 MALFORMED delay-ticket
 POST topics/bad/events?after=1s | | 400 INVALID_DELAY
 POST topics/bad/events?wait=1s | | 400 MALFORMED wait
 POST topics/bad/events?handled_by=q | | 404 UNKNOWN_QUEUE

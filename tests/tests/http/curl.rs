@@ -10,20 +10,20 @@ use tokio::process::{Child, Command};
 
 /// The URL of a node, and the arguments of every request to it.
 #[derive(Clone)]
-pub(super) struct Curl {
+pub(crate) struct Curl {
     url: String,
     arguments: Vec<String>,
 }
 
-pub(super) struct Response {
+pub(crate) struct Response {
     request: String,
-    pub(super) status: u16,
+    pub(crate) status: u16,
     pub(super) head: String,
-    pub(super) body: String,
+    pub(crate) body: String,
 }
 
 impl Curl {
-    pub(super) fn new(url: String) -> Self {
+    pub(crate) fn new(url: String) -> Self {
         Self { url, arguments: Vec::new() }
     }
 
@@ -63,7 +63,7 @@ impl Curl {
         self.send("GET", path, "").await
     }
 
-    pub(super) async fn post(&self, path: &str, body: &str) -> Result<Response> {
+    pub(crate) async fn post(&self, path: &str, body: &str) -> Result<Response> {
         self.send("POST", path, body).await
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
     std::fs::write(operator.home().join("admission.yaml"), ADMISSION)?;
     let lines = "flow apply admission.yaml => 0 is now at version 1
         flow start admission 3 --key 4711 => 0 admission/4711
-        queue reset flow.admission.work --to end --yes --dry-run => 0 sagas of flow admission
+        queue purge flow.admission.work --yes --dry-run => 0 sagas of flow admission
         topic alter flow.admission.definition --config retention-time=1m --yes --dry-run => 0 sagas of
         flow get admission/4711 => 0 no worker polls for work";
     check(&operator, lines).await?;

@@ -64,7 +64,13 @@ pub(super) async fn three_nodes_publish_receive_and_ack(plain: &Plain) -> Result
     };
     cancel("after=1h").await?.is(204, "")?;
     cancel("at=2020-01-01T00:00Z").await?.is(409, "TOO_LATE")?;
-    ensure!(queue.receive("30s").await?["offset"] == 2 && queue.unsettled().await? == 1);
+    // The cancellation has taken offset 2.
+    ensure!(queue.receive("30s").await?["offset"] == 3);
+    until("the count without the cancelled event", WAIT, async || {
+        ensure!(queue.unsettled().await? == 1);
+        Ok(())
+    })
+    .await?;
 
     one.send("PUT", &queue.1, r#"{"lock":"1h"}"#).await?.is(200, r#""lock":"30s""#)?;
     one.send("PUT", &queue.1, r#"{"types":["A"]}"#).await?.is(409, "QUEUE_CONFLICT")?;

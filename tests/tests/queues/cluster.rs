@@ -10,10 +10,10 @@ use quipu_proto::v1::{self, queues_client::QueuesClient};
 use quipu_testkit::{Cluster, ClusterOptions, metrics, replicas, until};
 
 pub(crate) const TOPIC: &str = "fees";
-const QUEUE: &str = "billing";
+pub(super) const QUEUE: &str = "billing";
 const WAIT: Duration = Duration::from_secs(60);
 
-async fn start(nodes: u64, queue: NewQueue) -> Result<(Cluster, Client, Receiver)> {
+pub(super) async fn start(nodes: u64, queue: NewQueue) -> Result<(Cluster, Client, Receiver)> {
     let cluster = Cluster::start_with(ClusterOptions { nodes, ..<_>::default() }).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
@@ -22,7 +22,10 @@ async fn start(nodes: u64, queue: NewQueue) -> Result<(Cluster, Client, Receiver
     Ok((cluster, client, receiver))
 }
 
-async fn publish(client: &Client, records: impl IntoIterator<Item = NewRecord>) -> Result<()> {
+pub(super) async fn publish(
+    client: &Client,
+    records: impl IntoIterator<Item = NewRecord>,
+) -> Result<()> {
     let producer = client.producer().delivery_timeout(WAIT).build()?;
     for record in records {
         drop(producer.enqueue(record).await?);
@@ -63,8 +66,9 @@ async fn exports(cluster: &Cluster, metric: &str, labels: &[&str], expected: f64
 async fn acks_locks_and_delays_survive_a_killed_leader_a_restart_and_a_move() -> Result<()> {
     let (mut cluster, client, mut receiver) = start(3, NewQueue::new(TOPIC, QUEUE)).await?;
     let (admin, queues) = (client.admin(), client.queues());
-    let delayed = queues.delay(NewRecord::new(TOPIC, "later"), Duration::from_hours(1)).await?;
-    let ticket = queues.ticket(&client.publish(delayed).await?).await?;
+    let (delayed, ticket) =
+        queues.delay(NewRecord::new(TOPIC, "later"), Duration::from_hours(1)).await?;
+    client.publish(delayed).await?;
     let partition = async || anyhow::Ok(admin.describe_topic(TOPIC).await?.partitions.remove(0));
     for fault in ["kill", "restart", "move"] {
         publish(&client, ["acked", "locked", "ready"].map(|it| NewRecord::new(TOPIC, it))).await?;

@@ -4,6 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::queue::{Revision, Verb};
 use quipu_client::{Client, NewRecord, NewTopic};
 use quipu_testkit::{SharedCluster, signal, until};
 use serde_json::{Value, json};
@@ -76,6 +77,8 @@ async fn a_queue_is_created_explained_reset_and_deleted() -> Result<()> {
     bench.run("queue describe $Q", 3, "no topic has a queue \"$Q\", or you lack").await?;
     bench.run("queue create $Q --topic $T --from 1", 0, "30s").await?;
     bench.run("queue create $Q --topic $T --lock 1h", 6, "quipu queue set").await?;
+    bench.run("topic alter $T -c delay-max=1d --yes", 0, "").await?;
+    bench.run("queue set $Q --longest-pause 2d", 2, "the limit is 1d").await?;
     bench.run("queue set $Q --lock 1h", 0, "1h").await?;
     bench.run("queue create $Q --topic $T --lock 60m", 0, "already exists").await?;
     bench.becomes(json!({"ready": 3})).await?;
@@ -84,7 +87,8 @@ async fn a_queue_is_created_explained_reset_and_deleted() -> Result<()> {
     bench.run("topic delete $T", 2, "its queue $Q (3 unsettled records)").await?;
     ensure!(bench.run("sub $T --queue $Q -n 2 -o raw", 0, "").await?.stdout == "b\nc\n");
     bench.run("queue reset $Q --to start", 2, "pass --yes").await?;
-    bench.run("queue reset $Q --to start --dry-run -o json", 0, "\"unsettled_after\": 4").await?;
+    bench.run("queue reset $Q --to start --dry-run -o json", 0, "\"replayed\": 3").await?;
+    bench.run("queue reset $Q --to end", 0, "queue purge").await?;
     ensure!(bench.drained().await? == "d\n");
     bench.run("queue reset $Q --to start --yes", 0, "").await?;
     ensure!(bench.drained().await? == "a\nb\nc\nd\n");
@@ -97,6 +101,59 @@ async fn a_queue_is_created_explained_reset_and_deleted() -> Result<()> {
     bench.run("sub $T --queue $Q --from end --until end", 6, "was deleted").await?;
     bench.run("queue create $Q --topic $T", 6, "--from end").await?;
     bench.run("queue create $Q --topic $T --from end", 0, "30s").await.map(drop)
+}
+
+#[tokio::test]
+async fn records_are_listed_dropped_run_and_purged() -> Result<()> {
+    let bench = Bench::start(&["a", "b", "c"]).await?;
+    bench.run("queue create $Q --topic $T --lock 1h", 0, "").await?;
+    bench.run("pub $T d --key north --after 1h", 0, "").await?;
+    bench.run("pub $T e --key south --after 1h", 0, "").await?;
+    let queue = (bench.cluster.topic(), bench.cluster.group());
+    ensure!(bench.client.queues().receiver([queue]).receive(1, WAIT).await?.len() == 1);
+    bench.becomes(json!({"locked": 1, "ready": 2, "delayed": 2})).await?;
+
+    for (line, code, text) in [
+        ("queue records $Q --state delayed -o raw", 0, "0@3\n0@4\n"),
+        ("queue records $Q -n 1", 0, "more records match, from 0@1 on"),
+        ("queue records $Q 0@3 -o json", 0, "\"key\": \"north\""),
+        ("queue drop $Q --yes", 2, "select records"),
+        ("queue drop $Q 0@9..1 --yes", 2, "reversed"),
+        ("queue drop $Q 0@1", 2, "pass --yes"),
+        ("queue drop $Q 0@0.. --dry-run", 0, "drops 4 records"),
+        ("queue drop $Q 0@0..2 --yes", 6, "skipped 1 record that a receiver holds"),
+        ("queue drop $Q 0@1 --yes", 3, "no unsettled record"),
+        ("queue drop $Q $T/0@0 --locked --yes -o json", 0, "\"done\": 1"),
+        ("queue purge $Q --yes", 0, "is purged"),
+        ("queue run $Q --key north --yes", 0, "ended the delay or pause of 1 record"),
+        ("sub $T --queue $Q -n 1 -o raw", 0, "d\n"),
+        ("queue purge $Q --delayed --yes", 0, "is purged"),
+        ("queue records $Q -o json", 0, "[]"),
+    ] {
+        bench.run(line, code, text).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn dead_letter_needs_no_receiver_and_continues_after_an_interruption() -> Result<()> {
+    let bench = Bench::start(&["a", "b", "c"]).await?;
+    bench.run("queue create $Q --topic $T --lock 1h", 0, "").await?;
+    // A command that is killed after this call stores no dead letter.
+    let queues = bench.client.queues();
+    let queue = queues.get(bench.cluster.topic(), bench.cluster.group()).await?;
+    let revision = Revision { verb: Verb::DeadLetter, includes_locked: false };
+    ensure!(queues.revise(&queue, 0, &[1], revision).await?.locked.len() == 1);
+
+    bench.run("queue dead-letter $Q 0@0.. --yes", 0, "dead-lettered 3 records").await?;
+    bench.run("queue records $Q -o json", 0, "[]").await?;
+
+    bench.run("dlq redrive $T.dlq", 0, "").await?;
+    let redriven = bench.run("sub $T --queue $Q -n 3 -o raw", 0, "").await?.stdout;
+    let mut values = Vec::from_iter(redriven.lines());
+    values.sort_unstable();
+    ensure!(values == ["a", "b", "c"], "{values:?}");
+    Ok(())
 }
 
 #[tokio::test]
@@ -176,6 +233,36 @@ async fn each_delayed_line_has_a_ticket_that_cancels_it() -> Result<()> {
         bench.run(&format!("queue cancel {ticket}"), 0, "is cancelled").await?;
     }
     bench.becomes(json!({"unsettled": 0})).await.map(drop)
+}
+
+#[tokio::test]
+async fn an_import_of_delays_needs_a_flag_and_a_range_cancels_them() -> Result<()> {
+    let bench = Bench::start(&[]).await?;
+    bench.run("queue create $Q --topic $T", 0, "").await?;
+    bench.run("pub $T a --after 1h", 0, "").await?;
+    let export = bench.run("export $T", 0, "").await?.stdout;
+    std::fs::write(bench.operator.home().join("export"), export)?;
+
+    bench.run("import $T -f export", 1, "add --delayed").await?;
+    bench.run("import $T -f export --delayed", 0, "imported 1 record").await?;
+    bench.becomes(json!({"delayed": 2})).await?;
+
+    bench.run("queue cancel $T/0@0..9 --yes", 0, "cancelled 2 delayed events").await?;
+    bench.becomes(json!({"delayed": 0})).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_copy_of_a_delayed_event_needs_a_flag_even_when_it_is_due() -> Result<()> {
+    let bench = Bench::start(&[]).await?;
+    let record = NewRecord::new(bench.cluster.topic(), "a").header("quipu-due", "0");
+    bench.client.publish(record).await?;
+    bench.run("topic create $T.copy", 0, "").await?;
+    let export = bench.run("export $T", 0, "").await?.stdout;
+    std::fs::write(bench.operator.home().join("export"), export)?;
+
+    bench.run("import $T -f export", 1, "add --delayed").await?;
+    bench.run("replay $T --to-topic $T.copy", 1, "add --delayed").await?;
+    bench.run("replay $T --to-topic $T.copy --delayed", 0, "copied 1 event").await.map(drop)
 }
 
 #[tokio::test]

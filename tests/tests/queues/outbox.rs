@@ -4,7 +4,7 @@
 #[path = "../../../examples/rust/billing.rs"]
 mod billing;
 mod pooler;
-mod postgres;
+pub(super) mod postgres;
 
 use std::fs;
 use std::time::Duration;

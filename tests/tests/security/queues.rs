@@ -9,6 +9,7 @@ use quipu_client::{NewRecord, Policy};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::IncrementalAlterConfigsRequest;
 use quipu_proto::v1;
+use quipu_proto::v1::revise_queue_request::Verb;
 use quipu_proto::v1::settlement::Verdict;
 use quipu_testkit::until;
 use quipu_types::record::{Record, RecordHeader};
@@ -30,6 +31,7 @@ async fn queue_calls_are_checked_recorded_and_charged() -> Result<()> {
         site;
         an_invalid_change_or_a_dry_run_changes_nothing
         an_invalid_call_locks_and_settles_nothing
+        an_invalid_call_of_an_operator_removes_nothing
         lists_show_only_what_is_allowed
         received_and_acked_offsets_are_recorded
         a_receive_is_throttled_before_it_locks_and_a_settle_never
@@ -122,17 +124,66 @@ async fn an_invalid_call_locks_and_settles_nothing(site: &Site) -> Result<()> {
         request.settlements.push(v1::Settlement { verdict, pause_ms, ..request.settlements[0] });
         refused(user.call(request).await, code)?;
     }
-    let cancel = v1::CancelDelayedRequest { topic_id: queue.topic_id.clone(), ..<_>::default() };
-    refused(admin.call(cancel).await, "INVALID_DELAY")?;
+    // A hash from the log has 32 bytes.
+    for (secret_bytes, due_ms, code) in
+        [(32, 0, "MALFORMED"), (16, 0, "TOO_LATE"), (16, i64::MAX, "INVALID_DELAY")]
+    {
+        let topic_id = queue.topic_id.clone();
+        let secret = vec![0_u8; secret_bytes].into();
+        let cancel = v1::CancelDelayedRequest { topic_id, secret, due_ms, ..<_>::default() };
+        refused(admin.call(cancel).await, code)?;
+    }
+    let cancel_range = v1::CancelRangeRequest {
+        topic_id: queue.topic_id.clone(),
+        end_offset: 1,
+        ..<_>::default()
+    };
+    refused(admin.call(cancel_range).await, "INVALID_DELAY")?;
     ensure!(user.call(ack()).await?.outcomes == [v1::settle_response::Outcome::Done as i32]);
     admin
-        .call(v1::ResetQueueRequest {
+        .call(v1::DeleteQueueRequest {
             topic: "fines".into(),
             name: "fines".into(),
             ..<_>::default()
         })
         .await?;
     refused(user.call(ack()).await, "UNKNOWN_QUEUE").map(drop)
+}
+
+async fn an_invalid_call_of_an_operator_removes_nothing(site: &Site) -> Result<()> {
+    let (user, reference) = receiver(site, "tolls").await?;
+    let operator = site.user("warden", &["reset:tolls", "subscribe:tolls"], &[]).await?;
+    let queue = || Some(reference.clone());
+
+    let revise = |verb: Verb, offsets: &[u64]| v1::ReviseQueueRequest {
+        queue: queue(),
+        verb: verb.into(),
+        offsets: offsets.to_vec(),
+        ..<_>::default()
+    };
+    for (request, code) in [
+        (revise(Verb::Unspecified, &[0]), "MALFORMED"),
+        (revise(Verb::Drop, &[]), "MALFORMED"),
+        (revise(Verb::Drop, &[0, 0]), "MALFORMED"),
+        (revise(Verb::Drop, &[0, u64::MAX]), "OFFSET_OUT_OF_RANGE"),
+        (v1::ReviseQueueRequest { partition: 1, ..revise(Verb::Drop, &[0]) }, "UNKNOWN_PARTITION"),
+    ] {
+        refused(operator.call(request).await, code)?;
+    }
+    denied(operator.call(revise(Verb::DeadLetter, &[0])).await, "join:tolls")?;
+
+    let all = || v1::ListUnsettledRequest { queue: queue(), ..<_>::default() };
+    for request in [
+        v1::ListUnsettledRequest { start_offset: 9, end_offset: Some(1), ..all() },
+        v1::ListUnsettledRequest { state: Some(99), ..all() },
+    ] {
+        refused(operator.call(request).await, "MALFORMED")?;
+    }
+    let purge = v1::PurgeQueueRequest { queue: queue(), end_offset: 2, ..<_>::default() };
+    refused(operator.call(purge).await, "OFFSET_OUT_OF_RANGE")?;
+
+    ensure!(!next(&user, &reference).await?.is_exhausted);
+    Ok(())
 }
 
 async fn lists_show_only_what_is_allowed(site: &Site) -> Result<()> {

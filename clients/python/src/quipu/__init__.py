@@ -14,6 +14,7 @@ from ._publish import EventPublisher, Published, cancel, get_publisher, new_even
 from ._store import Conflict, EventStore
 from ._stream import stream
 from ._task import WorkflowContext
+from ._ticket import new_ticket, ticket_headers
 from ._workflow import WorkflowEngine, WorkflowState, get_workflow_engine
 
 __all__ = [
@@ -44,9 +45,11 @@ __all__ = [
     "get_publisher",
     "get_workflow_engine",
     "new_event_id",
+    "new_ticket",
     "publish",
     "publish_event",
     "run",
     "stream",
     "subscribe",
+    "ticket_headers",
 ]

@@ -60,10 +60,11 @@ class Lock:
         if "error" not in result:
             return
         error = QuipuError(result["error"])
-        if error.code != "INVALID_DELAY" or "pause" not in details:
+        limit = error.problem.get("fields", {}).get("limit") if error.code == "INVALID_DELAY" else None
+        if limit is None or details.get("pause") in (None, f"{limit}ms"):
             raise error
         log.warning("the pause is shortened: %s", error)
-        self.send(verdict, {**details, "pause": f"{error.problem['fields']['limit']}ms"}, timeout)
+        self.send(verdict, {**details, "pause": f"{limit}ms"}, timeout)
 
 
 class TypeName(str):

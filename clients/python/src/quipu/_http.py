@@ -38,6 +38,7 @@ class QuipuError(Exception):
         effect: `none`, or `unknown` if the request may have taken effect.
         is_transient: Whether the same request may succeed later.
         problem: The node's problem document.
+        ticket: If publishing a delayed event failed: the ticket that cancels it, in case it is stored.
     """
 
     def __init__(self, problem: dict[str, Any]) -> None:
@@ -46,6 +47,7 @@ class QuipuError(Exception):
         self.code: str = problem.get("title", "UNREACHABLE")
         self.effect: str = problem.get("effect", "unknown")
         self.is_transient: bool = problem["status"] in (408, 429, 502, 503, 504)
+        self.ticket: str | None = None
 
     def __str__(self) -> str:
         return f"{self.code}: {self.problem['detail']}"

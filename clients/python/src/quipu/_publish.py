@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import json
 from collections.abc import Mapping
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from time import monotonic, sleep
@@ -13,7 +13,8 @@ from urllib.parse import quote
 from uuid import UUID, uuid4
 
 from ._event import handled, text_field
-from ._http import RETRY_WAIT, QuipuError, duration, in_seconds, log, nodes, present, retry, route, service
+from ._http import RETRY_WAIT, QuipuError, duration, log, nodes, present, retry, route, service
+from ._ticket import new_ticket
 
 # In seconds. It is below `RESPONSE_WAIT`, after which a request moves to another node.
 POLL_WAIT = 8.0
@@ -37,7 +38,7 @@ class Published:
     topic: str
     partition: int
     offset: int | None
-    ticket: str | None
+    ticket: str | None = dataclasses.field(repr=False)
     handling: Literal["handled", "not_handled", "pending", "unknown"] | None
 
 
@@ -101,6 +102,7 @@ def publish(
     tenant_id: object = None,
     after: float | timedelta | None = None,
     at: datetime | None = None,
+    ticket: str | None = None,
     handled_by: str | None = None,
     wait: float | timedelta = 10.0,
     retry_for: float = RETRY_WAIT,
@@ -113,34 +115,44 @@ def publish(
         tenant_id: Also the default `key`. A queue with `order="key"` keeps the order of each key.
         after: Queues deliver the event after this many seconds.
         at: Queues deliver the event at this time.
+        ticket: Instead of `after` or `at`: the result of `new_ticket`.
         handled_by: Waits up to `wait` seconds until this queue has settled the event. If the wait fails,
             `handling` is `pending` or `unknown`.
         retry_for: How many seconds transient errors are retried before `QuipuError` is raised.
     """
     if (event is None) == (payload is None):
         raise TypeError("pass either `payload` or `event`")
-    if at is not None and at.utcoffset() is None:
-        raise ValueError("`at` has no time zone: use a time such as datetime.now(UTC)")
+    needs_ticket = after is not None or at is not None
+    if needs_ticket and ticket is not None:
+        raise TypeError("a ticket has its due time: omit `after` and `at`")
     if event is not None:
         payload, event_type = dict(event), event_type or text_field(event, "type")
         attributes.setdefault("event_id", event.get("id"))
     seconds = wait.total_seconds() if isinstance(wait, timedelta) else float(wait)
     record = new_record(event_type, tenant_id, payload, attributes)
+    if needs_ticket:
+        # Every attempt sends the same ticket, so that it cancels all copies.
+        ticket = new_ticket(topic, key=record["key"], after=after, at=at)
     parameters = {
         "create": "true",
         "key": record["key"],
-        "after": None if after is None else duration(max(in_seconds(after), 0)),
-        "at": at and at.astimezone(UTC).isoformat(),
         "handled_by": handled_by,
         # The wait is a separate request, so that its retries do not store the event again.
         "wait": handled_by and "0s",
     }
-    request = {
-        "params": present(**parameters),
-        "headers": {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()},
-        "content": record["value"],
-    }
-    stored = retry(f"publish to {topic}", lambda: nodes().send("POST", route(topic, "events"), **request), retry_for)
+    headers = {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()}
+    if ticket is not None:
+        headers["delay-ticket"] = quote(ticket)
+    request = {"params": present(**parameters), "headers": headers, "content": record["value"]}
+    path = route(topic, "events")
+    try:
+        stored = retry(f"publish to {topic}", lambda: nodes().send("POST", path, **request), retry_for)
+    except QuipuError as error:
+        error.ticket = ticket
+        raise
+    if needs_ticket and stored.get("is_duplicate") and attributes.get("event_id") is not None:
+        log.warning("%s already had the event: if an earlier call stored it, only that ticket cancels it", topic)
+        stored["ticket"] = None
     if handled_by:
         stored["handling"] = wait_settled(stored, handled_by, seconds)
     return Published(
@@ -172,7 +184,7 @@ def wait_settled(stored: Mapping[str, Any], queue: str, seconds: float) -> str:
 
 
 def cancel(published: Published | str) -> None:
-    """Withdraws a delayed event, or that of a ticket. Raises `QuipuError` with the code `TOO_LATE` if it is due."""
+    """Withdraws all copies of a delayed event. Raises `QuipuError` with the code `TOO_LATE` if it is due."""
     ticket = published if isinstance(published, str) else published.ticket
     if not ticket:
         raise ValueError("the event is not delayed: publish it with `after` or `at`")

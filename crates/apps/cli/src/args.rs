@@ -56,7 +56,10 @@ pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
 pub use local::{DevArgs, LocalNode, LocalVerb};
 pub use node::{DecommissionArgs, DrainArgs, HealthArgs, LogLevelArgs, NodeLeave, NodeVerb};
 pub use outbox::OutboxVerb;
-pub use queue::{QueueName, QueueSettingArgs, QueueVerb};
+pub use queue::{
+    QueueConsent, QueueName, QueueRecordState, QueueRecords, QueueRemoval, QueueSettingArgs,
+    QueueVerb,
+};
 pub use quota::{QuotaLimitArgs, QuotaTargetArgs, QuotaVerb};
 pub use recover::RecoverArgs;
 pub use rules::{RulesRunArgs, RulesVerb};

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_client::queue::TICKET_HEADER;
 use quipu_client::{Client, Delivery, Effect, Producer, stop_signal};
 
 use crate::args::{Format, Global, ImportArgs};
@@ -146,6 +147,8 @@ impl Import {
                 draft.partition = match draft.key {
                     // The producer chooses the partition by the key.
                     Some(_) => None,
+                    // A delayed record must be where its ticket cancels it.
+                    None if draft.headers.iter().any(|it| it.key() == TICKET_HEADER) => None,
                     // To keep their order, the keyless records of a partition go to one partition.
                     None => draft.partition.map(|index| index % self.target.partitions),
                 };

@@ -10,8 +10,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quipu_client::queue::Ticket;
 use quipu_client::{
-    Client, Delivery, NewRecord, NewTopic, Producer, Receipt, RecordHeader, framework, stop_signal,
+    Client, Delivery, Effect, NewRecord, NewTopic, Producer, Receipt, RecordHeader, framework,
+    stop_signal,
 };
 use quipu_events::{HANDLED_BY, add_envelope};
 use quipu_insight::decode::Decoder;
@@ -86,15 +88,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
                 let wait = crate::start_point::duration(&args.wait)?;
                 publish_until_handled(global, &client, &producer, record, queue, wait).await
             }
-            (Some(record), None) => match producer.publish(record).await {
-                Ok(receipt) => {
-                    if receipt.is_duplicate {
-                        template.note_duplicates(1);
-                    }
-                    show(global, &receipt, template.delay.as_ref())
-                }
-                Err(error) => Err(error.into()),
-            },
+            (Some(record), None) => publish_one(global, &producer, &template, record).await,
             (None, _) => publish_lines(global, &producer, &template, args.file.as_deref()).await,
         };
 
@@ -229,7 +223,17 @@ impl Template {
             output::note(&format!(
                 "note: {events} had a known ce_id, which a stream stores only once"
             ));
+            if self.delay.is_some() {
+                output::note("warning: only its first ticket cancels an event that was known");
+            }
         }
+    }
+
+    /// Gives a record its due time and its ticket, if events are delayed.
+    fn delayed(&self, record: NewRecord) -> anyhow::Result<(NewRecord, Option<Ticket>)> {
+        let Some(delay) = &self.delay else { return Ok((record, None)) };
+        let ticket = delay.ticket(&record);
+        Ok((ticket.attach(record)?, Some(ticket)))
     }
 
     /// Builds the record for an input event.
@@ -253,12 +257,7 @@ impl Template {
         }
 
         let partition = self.partition;
-        let mut headers = self.headers.clone();
-        if let Some(due) = self.delay.as_ref().map(Delay::header) {
-            headers.retain(|it| it.key() != due.key());
-            headers.push(due);
-        }
-
+        let headers = self.headers.clone();
         let mut draft = Draft { partition, timestamp: None, key, value, headers };
         if let Some(event_type) = &self.event_type {
             draft = with_envelope(draft.into_record(&self.topic), event_type)?.into();
@@ -339,6 +338,29 @@ fn field_of(flag: &str, field: &str, event: &[u8]) -> anyhow::Result<Option<Byte
     })
 }
 
+async fn publish_one(
+    global: &Global,
+    producer: &Producer,
+    template: &Template,
+    record: NewRecord,
+) -> anyhow::Result<()> {
+    let (record, ticket) = template.delayed(record)?;
+    let outcome = producer.publish(record).await;
+    let receipt = outcome.inspect_err(|error| note_failure(error, ticket.as_ref()))?;
+    if receipt.is_duplicate {
+        template.note_duplicates(1);
+    }
+    show(global, &receipt, ticket.as_ref())
+}
+
+fn note_failure(error: &quipu_client::Error, ticket: Option<&Ticket>) {
+    if let Some(ticket) = ticket
+        && error.effect() != Effect::None
+    {
+        queued::note_unconfirmed(ticket);
+    }
+}
+
 async fn publish_until_handled(
     global: &Global,
     client: &Client,
@@ -368,8 +390,8 @@ async fn publish_until_handled(
     print_result
 }
 
-fn show(global: &Global, receipt: &Receipt, delay: Option<&Delay>) -> anyhow::Result<()> {
-    let ticket = delay.and_then(|delay| delay.ticket(receipt)).map(|ticket| ticket.to_string());
+fn show(global: &Global, receipt: &Receipt, ticket: Option<&Ticket>) -> anyhow::Result<()> {
+    let ticket = ticket.map(Ticket::to_string);
     let offset =
         receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let position = format!("{}/{}@{offset}", receipt.topic, receipt.partition);
@@ -409,12 +431,12 @@ async fn publish_lines(
     let bar = progress_bar(lines.bytes);
     let mut print_result = Ok(());
     let mut duplicates = 0;
-    let on_stored = &mut |receipt: &Receipt| {
+    let on_stored = &mut |receipt: &Receipt, ticket: Option<&Ticket>| {
         if receipt.is_duplicate {
             duplicates += 1;
         }
-        if template.delay.is_some() && print_result.is_ok() {
-            print_result = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
+        if ticket.is_some() && print_result.is_ok() {
+            print_result = bar.suspend(|| show(global, receipt, ticket));
         }
     };
 
@@ -422,6 +444,7 @@ async fn publish_lines(
         producer,
         on_stored,
         in_flight: VecDeque::new(),
+        tickets: VecDeque::new(),
         outcomes: LineOutcomes::default(),
     };
     let send_result = tokio::select! {
@@ -462,9 +485,11 @@ async fn publish_lines(
 /// The lines in flight.
 struct Sending<'a> {
     producer: &'a Producer,
-    on_stored: &'a mut dyn FnMut(&Receipt),
+    on_stored: &'a mut dyn FnMut(&Receipt, Option<&Ticket>),
     /// The deliveries of these lines, in line order, or the one append to a store.
     in_flight: VecDeque<Either<Delivery, BoxFuture<'a, quipu_client::Result<Receipt>>>>,
+    /// The ticket of each line in flight, if events are delayed.
+    tickets: VecDeque<Ticket>,
     outcomes: LineOutcomes,
 }
 
@@ -493,12 +518,14 @@ impl Sending<'_> {
                 while self.in_flight.len() >= DELIVERIES_IN_FLIGHT {
                     self.wait_for_oldest().await;
                 }
-                let record = template.record(line)?;
+                let (record, ticket) = template.delayed(template.record(line)?)?;
                 if !template.is_store {
                     self.in_flight.push_back(Either::Left(self.producer.enqueue(record).await?));
+                    self.tickets.extend(ticket);
                 } else if !self.outcomes.has_failure() {
                     // The append is kept outside this future, so that its outcome is known after Ctrl-C.
                     self.in_flight.push_back(Either::Right(self.producer.publish(record).boxed()));
+                    self.tickets.extend(ticket);
                     self.wait_for_oldest().await;
                 }
             }
@@ -522,8 +549,10 @@ impl Sending<'_> {
         let mut next = Some(oldest.await);
         while let Some(outcome) = next {
             self.in_flight.pop_front();
-            if let Ok(receipt) = &outcome {
-                (self.on_stored)(receipt);
+            let ticket = self.tickets.pop_front();
+            match &outcome {
+                Ok(receipt) => (self.on_stored)(receipt, ticket.as_ref()),
+                Err(error) => note_failure(error, ticket.as_ref()),
             }
             self.outcomes.add(outcome);
             next = self.in_flight.front_mut().and_then(FutureExt::now_or_never);
@@ -532,6 +561,7 @@ impl Sending<'_> {
 
     /// The error for when the user stops waiting for the lines in flight.
     fn abandon(self) -> anyhow::Error {
+        self.tickets.iter().for_each(queued::note_unconfirmed);
         let unknown_count = self.in_flight.len();
         let summary = match self.outcomes.close() {
             Ok(stored) => format!("{stored} lines are stored"),

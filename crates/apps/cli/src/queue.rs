@@ -1,16 +1,23 @@
-//! `quipu queue`: creates, shows, changes, resets and deletes queues.
+//! `quipu queue`: creates, shows, changes and deletes queues, and acts on their records.
+
+mod cancel;
+mod dead_letter;
+mod progress;
+mod records;
+mod reset;
+mod revise;
 
 use anyhow::ensure;
-use quipu_client::queue::{NewQueue, Queue, Queues, Ticket};
-use quipu_client::{Client, Start, framework};
+use quipu_client::queue::{NewQueue, Queue, Queues};
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
 
-use crate::args::{Format, Global, QueueName, QueueVerb};
-use crate::confirm::{confirm, confirm_or_warn, warn_of};
+use self::revise::Change;
+use crate::args::{Format, Global, QueueConsent, QueueName, QueueVerb};
+use crate::confirm::{confirm, warn_of, warn_of_effect};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
 use crate::{connect, output, start_point, transaction};
@@ -56,16 +63,31 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 transaction::note_delays(&client.admin(), &[&status.topic], &[]).await;
                 Ok(())
             }
-            QueueVerb::Reset { queue, to, dry_run, yes } => {
+            QueueVerb::Records { records, count } => {
+                records::list(global, &queues, records, count).await
+            }
+            QueueVerb::Drop(removal) => {
+                let change = Change::dropping(removal.locked);
+                revise::run(global, &queues, removal.records, change, removal.consent).await
+            }
+            QueueVerb::DeadLetter { removal, reason } => {
+                let change = Change::dead_lettering(&client, removal.locked, reason)?;
+                revise::run(global, &queues, removal.records, change, removal.consent).await
+            }
+            QueueVerb::Run { records, consent } => {
+                revise::run(global, &queues, records, Change::running(), consent).await
+            }
+            QueueVerb::Purge { queue, delayed, consent } => {
+                reset::purge(global, &queues, &queue, delayed, consent).await
+            }
+            QueueVerb::Reset { queue, to, consent } => {
                 let to = start_point::position("--to", &to)?;
-                let status = find(&queues, &queue).await?;
-                let flags = ResetFlags { is_dry_run: dry_run, yes };
-                reset(global, &client, &status, to, flags).await
+                reset::reset(global, &client, &queue, to, consent).await
             }
             QueueVerb::Delete { queue, yes } => {
                 let topic = topic_of(&queues, &queue).await?;
                 let name = &queue.name;
-                warn_of(queue_warning(&topic, name, None));
+                warn_of(queue_warning(&topic, name));
                 if !yes {
                     let unsettled = queues::get(&queues, &topic, name).await?.unsettled();
                     confirm(name, yes, &format!("deletes a queue of {topic} with {unsettled}"))?;
@@ -75,32 +97,9 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 output::note(&format!("queue {name} of {topic} is deleted"));
                 Ok(())
             }
-            QueueVerb::Cancel { ticket } => {
-                let ticket = ticket_of(&client, &ticket).await?;
-                queues.cancel(&ticket).await?;
-                let Ticket { topic, partition, offset, .. } = ticket;
-                output::note(&format!("{topic}/{partition}@{offset} is cancelled"));
-                Ok(())
-            }
+            QueueVerb::Cancel { ticket, yes } => cancel::run(&queues, &ticket, yes).await,
         }
     }))
-}
-
-/// Accepts a ticket, or a position in the topic that now has that name.
-async fn ticket_of(client: &Client, text: &str) -> anyhow::Result<Ticket> {
-    if let Ok(ticket) = text.parse::<Ticket>() {
-        return Ok(ticket);
-    }
-
-    let position = text.split_once('/').and_then(|(topic, rest)| {
-        let (partition, offset) = rest.split_once('@')?;
-        Some((topic, partition.parse::<u32>().ok()?, offset.parse::<u64>().ok()?))
-    });
-    let (topic, partition, offset) = position.ok_or_else(|| {
-        Failure::usage(format!("{text:?}: expected a ticket, or a position such as fees/0@42"))
-    })?;
-    let topic_id = framework::current_topic(client, topic).await?.id;
-    Ok(Ticket { topic: topic.into(), topic_id, partition, offset })
 }
 
 async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> {
@@ -128,6 +127,10 @@ async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> 
             named("topic", topics)
         ))),
     }
+}
+
+async fn definition(queues: &Queues, queue: &QueueName) -> anyhow::Result<Queue> {
+    Ok(queues.get(&topic_of(queues, queue).await?, &queue.name).await?)
 }
 
 async fn find(queues: &Queues, queue: &QueueName) -> anyhow::Result<Status> {
@@ -173,7 +176,7 @@ fn show_settings(global: &Global, queue: Queue, is_dry_run: bool) -> anyhow::Res
 
 /// The columns of a list of queues.
 pub(crate) fn header() -> Vec<&'static str> {
-    [&["queue", "topic", "state"][..], &Figures::COLUMNS, &["wait"]].concat()
+    [&["queue", "topic", "state"][..], &Figures::COLUMNS, &["wait", "age"]].concat()
 }
 
 pub(crate) fn row(queue: &Status) -> Vec<String> {
@@ -187,13 +190,20 @@ pub(crate) fn row(queue: &Status) -> Vec<String> {
 
 fn cells(figures: &Figures) -> impl Iterator<Item = String> {
     let wait = if figures.ready > 0 { duration(figures.oldest_ready_ms) } else { "-".to_owned() };
-    figures.counts().map(|count| count.to_string()).into_iter().chain([wait])
+    let age = match figures.unsettled_age_ms {
+        0 => "-".to_owned(),
+        age_ms => duration(age_ms),
+    };
+    figures.counts().map(|count| count.to_string()).into_iter().chain([wait, age])
 }
 
 fn describe(global: &Global, queue: &Status) -> anyhow::Result<()> {
     match global.output {
         Format::Json => output::json(queue)?,
         Format::Raw if queue.gap().is_some() => {}
+        Format::Raw if queue.total.is_counting => {
+            return Err(Failure::with_code(UNAVAILABLE, queues::STILL_COUNTING));
+        }
         Format::Raw => output::line(&queue.total.unsettled.to_string())?,
         Format::Table => print_tables(queue)?,
     }
@@ -219,6 +229,9 @@ fn print_tables(queue: &Status) -> anyhow::Result<()> {
         "queue {}   topic {}   {state}   {unsettled}",
         queue.queue, queue.topic
     ))?;
+    if queue.total.is_counting {
+        output::note(queues::STILL_COUNTING);
+    }
     for finding in findings(queue) {
         output::note(&format!(
             "{}: the queue {}; {}",
@@ -237,10 +250,11 @@ fn print_tables(queue: &Status) -> anyhow::Result<()> {
         [partition.partition.to_string(), partition.cursor.to_string()]
             .into_iter()
             .chain(cells(&partition.figures))
+            .chain([partition.figures.lost.to_string()])
             .collect()
     });
     print_section(
-        &[&["partition", "cursor"][..], &Figures::COLUMNS, &["wait"]].concat(),
+        &[&["partition", "cursor"][..], &Figures::COLUMNS, &["wait", "age", "lost"]].concat(),
         partitions.collect(),
     )?;
 
@@ -260,37 +274,13 @@ fn print_tables(queue: &Status) -> anyhow::Result<()> {
     )
 }
 
-struct ResetFlags {
-    is_dry_run: bool,
-    yes: bool,
-}
-
-async fn reset(
-    global: &Global,
-    client: &Client,
-    queue: &Status,
-    to: Start,
-    ResetFlags { is_dry_run, yes }: ResetFlags,
-) -> anyhow::Result<()> {
-    let moves = queue.preview_reset(client, to, output::note).await?;
-    output::list(global, &moves, &["partition", "start", "unsettled", "afterwards"], |change| {
-        let partition = format!("{}/{}", queue.topic, change.partition);
-        vec![
-            partition,
-            change.start.to_string(),
-            optional(change.unsettled_before),
-            change.unsettled_after.to_string(),
-        ]
-    })?;
-
-    warn_of(queue_warning(&queue.topic, &queue.queue, Some(to)));
-    if !yes {
-        confirm_or_warn(&queue.queue, is_dry_run, queues::RESET_EFFECT)?;
+/// Asks for confirmation, and returns whether to make the change. A dry run only shows its effect.
+fn is_confirmed(queue: &Queue, consent: QueueConsent, effect: &str) -> anyhow::Result<bool> {
+    if consent.dry_run {
+        warn_of_effect(effect);
+        output::note(DRY_RUN);
+        return Ok(false);
     }
-
-    let starts = moves.iter().map(|it| (it.partition, it.start)).collect();
-    client.queues().validate_only(is_dry_run).reset_to(&queue.topic, &queue.queue, starts).await?;
-    let done = format!("queue {} continues from the new start", queue.queue);
-    output::note(if is_dry_run { DRY_RUN } else { &done });
-    Ok(())
+    confirm(&queue.name, consent.yes, effect)?;
+    Ok(true)
 }

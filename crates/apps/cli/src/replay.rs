@@ -58,6 +58,7 @@ async fn copy(
     let total = extent.len();
     let mut count = 0;
     let mut replay = Replay::new(&client, Decoder::new(&client), extent, filter, target).await?;
+    replay.allows_delayed = args.delayed;
     let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
     let producer = client.producer().build()?;
     let mut stop = Box::pin(quipu_client::stop_signal());

@@ -111,7 +111,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                     if yes || !force { Vec::new() } else { queues_of(&admin, &name).await };
                 let affected_queues = queues.iter().filter(|queue| {
                     let status = queue.partitions.iter().find(|it| it.partition == partition);
-                    status.is_none_or(|it| it.figures.unsettled > 0)
+                    status.is_none_or(|it| it.figures.may_have_records())
                 });
                 let queue_list = format_queues(", even if they are unsettled in ", affected_queues);
                 let effect = format!(

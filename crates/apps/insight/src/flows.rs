@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{Client, Result, Start};
+use quipu_client::{Client, Result};
 use quipu_events::Bus;
 use quipu_workflow::{Flow, Instance, Verb, Wait, WaitReason};
 use serde::Serialize;
@@ -37,7 +37,7 @@ impl Status {
         let has_more = queues
             .iter()
             .map(|queue| queue.total)
-            .any(|total| total.backlog > 0 && (total.ready > 0 || total.is_full));
+            .any(|it| it.is_counting || (it.backlog > 0 && (it.ready > 0 || it.is_full)));
         let state = queues.iter().map(|queue| queue.state).min().unwrap_or(State::Unknown);
         Self { flow: flow.to_owned(), tasks, has_more, state }
     }
@@ -70,19 +70,13 @@ pub fn topic_warning(topic: &str) -> Option<String> {
     ))
 }
 
-/// What resetting a queue, or without `reset_to` deleting it, does to its flow, if it has one.
-pub fn queue_warning(topic: &str, queue: &str, reset_to: Option<Start>) -> Option<String> {
+/// What deleting a queue, or removing records from it, does to its flow, if it has one.
+pub fn queue_warning(topic: &str, queue: &str) -> Option<String> {
     let flow = of_queue(topic, queue)?;
-    if reset_to == Some(Start::Earliest) {
-        return None;
-    }
-
-    let until = if reset_to.is_some() {
-        "the queue is reset to `start`"
-    } else {
-        "a worker with this action starts and creates the queue again"
-    };
-    Some(format!("the sagas of flow {flow} that lose a task of this queue stall until {until}"))
+    Some(format!(
+        "the sagas of flow {flow} that lose a task of this queue stall until the queue has been \
+         deleted, and a worker with this action starts and creates it again"
+    ))
 }
 
 /// All flows that the caller may see, by name.

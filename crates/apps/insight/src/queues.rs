@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::framework::leaders;
 use quipu_client::queue::{
-    Queue, QueueDescription, QueueEntry, QueueEntryState, QueuePartition, Queues,
+    Queue, QueueDescription, QueueEntry, QueueEntryState, QueuePartition, Queues, UnsettledRecord,
 };
 use quipu_client::{Client, Record, Result, Start, TimestampMs};
 use quipu_types::named;
@@ -12,23 +11,32 @@ use quipu_types::queue::QueueSettings;
 use quipu_worker::REDRIVE_GROUP;
 use serde::Serialize;
 
+use crate::content::Content;
 use crate::doctor::groups::STUCK_AFTER_MS;
 use crate::document;
 use crate::groups::positions;
 use crate::text::{counted, duration};
 
 /// What a reset does to a queue, worded to follow "this" in a confirmation.
-pub const RESET_EFFECT: &str = "skips all records before the new start, including delayed ones, and \
-    delivers all later records, including those that were acked or cancelled";
+pub const RESET_EFFECT: &str =
+    "delivers acked, dead-lettered and purged records again, but not cancelled or dropped ones";
+/// Explains a reset that would replay nothing.
+pub const NOTHING_TO_REPLAY: &str = "no record from this position on has been settled, and a reset \
+    only replays: discard records with `quipu queue purge` or `quipu queue drop`";
+/// Explains [`Figures::is_counting`].
+pub const STILL_COUNTING: &str =
+    "a leader is still counting the delayed records, so the figures may be too low";
 /// The length of [`Status::oldest`].
 const OLDEST_MAX: usize = 10;
+/// The age at which an unsettled record is old, as in the alert `QueueRecordOld`.
+pub(crate) const OLD_AFTER_MS: u64 = 3_600_000;
 
 /// A queue with the figures that its leaders report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Status {
     pub queue: String,
     pub topic: String,
-    /// In hexadecimal. A reset changes it.
+    /// In hexadecimal.
     pub queue_id: String,
     pub settings: BTreeMap<String, String>,
     pub state: State,
@@ -44,6 +52,7 @@ pub struct Status {
 pub struct Partition {
     pub partition: u32,
     pub cursor: u64,
+    pub floor: u64,
     #[serde(flatten)]
     pub figures: Figures,
     /// The oldest unsettled records. They are filled in only when a single queue is described.
@@ -61,16 +70,20 @@ pub struct Figures {
     pub delayed: u64,
     pub retrying: u64,
     pub blocked: u64,
+    pub parked_keys: u64,
     /// The ready or retrying records whose dead letter could not be stored.
     pub unstored: u64,
     pub lost: u64,
+    pub is_loss_recent: bool,
     /// The bytes beyond `retention-time` that are kept for this queue.
     pub held_bytes: u64,
     pub hold_ends_in_ms: Option<u64>,
     pub is_hold_urgent: bool,
     pub is_full: bool,
     pub awaits_transaction: bool,
+    pub is_counting: bool,
     pub oldest_ready_ms: u64,
+    pub unsettled_age_ms: u64,
     pub idle_ms: Option<u64>,
 }
 
@@ -95,13 +108,42 @@ pub struct Entry {
     pub holder: Option<String>,
 }
 
+/// An unsettled record in a listing.
+#[derive(Serialize)]
+pub struct Listed<'a> {
+    partition: u32,
+    offset: u64,
+    state: QueueEntryState,
+    key: Option<Content<'a>>,
+    timestamp: String,
+    deliveries: u32,
+    until: Option<String>,
+    is_exhausted: bool,
+}
+
+impl<'a> Listed<'a> {
+    pub fn new(partition: u32, record: &'a UnsettledRecord) -> Self {
+        let time = |ms| document::time(TimestampMs::new(ms));
+        Self {
+            partition,
+            offset: record.offset,
+            state: record.state(),
+            key: record.key.as_deref().map(Content::plain),
+            timestamp: time(record.timestamp_ms),
+            deliveries: record.deliveries,
+            until: record.until_ms.map(time),
+            is_exhausted: record.is_exhausted,
+        }
+    }
+}
+
 /// What a reset would do in one partition.
 #[derive(Debug, Serialize)]
 pub struct Move {
     pub partition: u32,
     pub start: u64,
-    pub unsettled_before: Option<u64>,
-    pub unsettled_after: u64,
+    /// At most this many records are delivered again.
+    pub replayed: u64,
 }
 
 /// The state of a queue. The variants must be ordered from the most urgent to the least, because
@@ -114,9 +156,15 @@ pub enum State {
     /// A dead letter cannot be stored.
     Stuck,
     Behind,
+    /// A record has been unsettled for an hour, although the receivers keep up.
+    OldRecord,
     Unknown,
     /// Records wait behind an open transaction, which is normal for as long as a transaction takes.
     AwaitsTransaction,
+    /// Records have piled up behind one of their key. Other keys continue.
+    BusyKey,
+    /// No problem is known, but the delays have not been counted yet.
+    Counting,
     KeepingUp,
     #[default]
     Empty,
@@ -137,6 +185,22 @@ pub async fn declared(queues: &Queues, topic: Option<&str>) -> Result<Vec<Queue>
 pub async fn get(queues: &Queues, topic: &str, name: &str) -> Result<Status> {
     let described = queues.describe(Some(topic), Some(name)).await?.pop();
     Ok(described.expect("describing a missing queue is an error").into())
+}
+
+/// What a reset to `to` would do in each partition. `note` is passed to [`positions`].
+pub async fn preview_reset(
+    client: &Client,
+    queue: &Queue,
+    to: Start,
+    note: impl FnMut(&str),
+) -> Result<Vec<Move>> {
+    // Refresh the client's cached metadata, which may lack recently added partitions.
+    quipu_client::framework::current_topic(client, &queue.topic).await?;
+    let starts = positions(client, &queue.topic, to, note).await?;
+    let counts = client.queues().preview_reset(queue, &starts).await?;
+
+    let moves = starts.into_iter().zip(counts);
+    Ok(moves.map(|((partition, start), replayed)| Move { partition, start, replayed }).collect())
 }
 
 /// Whether a record of this type is meant for the queue.
@@ -174,6 +238,7 @@ impl From<QueuePartition> for Partition {
         Self {
             partition: partition.partition,
             cursor: partition.cursor,
+            floor: partition.floor,
             figures: Figures::of(std::slice::from_ref(&partition)),
             oldest: partition.oldest.into_iter().map(Entry::from).collect(),
         }
@@ -214,14 +279,18 @@ impl Figures {
             delayed: sum(|it| it.delayed),
             retrying: sum(|it| it.retrying),
             blocked: sum(|it| it.blocked),
+            parked_keys: sum(|it| it.parked_keys),
             unstored: sum(|it| it.unstored),
             lost: sum(|it| it.lost),
+            is_loss_recent: partitions.iter().any(|it| it.is_loss_recent),
             held_bytes: sum(|it| it.held_bytes),
             hold_ends_in_ms: partitions.iter().filter_map(|it| it.hold_ends_in_ms).min(),
             is_hold_urgent: partitions.iter().any(|it| it.is_hold_urgent),
             is_full: partitions.iter().any(|it| it.is_full),
             awaits_transaction: partitions.iter().any(|it| it.awaits_transaction),
+            is_counting: partitions.iter().any(|it| it.is_counting),
             oldest_ready_ms: partitions.iter().map(|it| it.oldest_ready_ms).max().unwrap_or(0),
+            unsettled_age_ms: partitions.iter().map(|it| it.unsettled_age_ms).max().unwrap_or(0),
             idle_ms: partitions.iter().filter_map(|it| it.idle_ms).min(),
         };
         Self { unsettled: figures.counts().iter().sum(), ..figures }
@@ -229,6 +298,11 @@ impl Figures {
 
     pub const fn counts(&self) -> [u64; 6] {
         [self.backlog, self.ready, self.locked, self.delayed, self.retrying, self.blocked]
+    }
+
+    /// Whether records are unsettled, or have not been counted yet.
+    pub const fn may_have_records(&self) -> bool {
+        self.unsettled > 0 || self.is_counting
     }
 
     /// A receiver whose handlers are all busy requests nothing, but it holds locks.
@@ -245,8 +319,14 @@ impl Figures {
             State::Stuck
         } else if self.ready > 0 && self.oldest_ready_ms >= STUCK_AFTER_MS {
             State::Behind
+        } else if self.unsettled_age_ms >= OLD_AFTER_MS {
+            State::OldRecord
         } else if self.awaits_transaction {
             State::AwaitsTransaction
+        } else if self.parked_keys > 0 && self.unsettled_age_ms >= STUCK_AFTER_MS {
+            State::BusyKey
+        } else if self.is_counting {
+            State::Counting
         } else if self.unsettled > 0 {
             State::KeepingUp
         } else {
@@ -268,8 +348,11 @@ impl State {
             Self::NoReceiver => "no receiver",
             Self::Stuck => "stuck",
             Self::Behind => "behind",
+            Self::OldRecord => "old record",
             Self::Unknown => "unknown",
             Self::AwaitsTransaction => "awaits a transaction",
+            Self::BusyKey => "busy key",
+            Self::Counting => "still counting",
             Self::KeepingUp => "keeping up",
             Self::Empty => "empty",
         }
@@ -285,7 +368,7 @@ impl Status {
         } else if total.awaits_transaction {
             "in the log, behind an open transaction: see `quipu transaction list`"
         } else if total.ready == 0 {
-            "in the log, just written"
+            "in the log, just written or just due"
         } else {
             "in the log, behind the ready records"
         };
@@ -306,6 +389,14 @@ impl Status {
             ),
         };
 
+        let blocked = match total.parked_keys {
+            0 => "behind an earlier record with the same key".to_owned(),
+            keys => format!(
+                "behind an earlier record with the same key; those of {} wait in the log",
+                counted(keys, "parked key")
+            ),
+        };
+
         // In the order of `Figures::COLUMNS`.
         let reasons = [
             backlog,
@@ -313,7 +404,7 @@ impl Status {
             "held by a receiver, until it settles them or their lock ends",
             "not due yet",
             &retrying,
-            "behind an earlier record with the same key",
+            &blocked,
         ];
         Figures::COLUMNS
             .into_iter()
@@ -337,32 +428,6 @@ impl Status {
         entries.into_iter().map(|(_, partition, entry)| (partition, entry)).collect()
     }
 
-    /// What a reset to `to` would do in each partition. `note` is passed to [`positions`].
-    pub async fn preview_reset(
-        &self,
-        client: &Client,
-        to: Start,
-        note: impl FnMut(&str),
-    ) -> Result<Vec<Move>> {
-        // Refresh the client's cached metadata, which may lack recently added partitions. A
-        // partition that the reset omits would start at its first record.
-        quipu_client::framework::current_topic(client, &self.topic).await?;
-        let ends = leaders::high_watermarks(&client.admin(), &self.topic).await?;
-        let starts = positions(client, &self.topic, to, note).await?;
-
-        let moves = starts.into_iter().map(|(partition, start)| Move {
-            partition,
-            start,
-            unsettled_before: self
-                .partitions
-                .iter()
-                .find(|it| it.partition == partition)
-                .map(|it| it.figures.unsettled),
-            unsettled_after: ends.get(&partition).map_or(0, |end| end.saturating_sub(start)),
-        });
-        Ok(moves.collect())
-    }
-
     /// A sentence about the partitions that the figures lack.
     pub fn gap(&self) -> Option<String> {
         if self.unavailable.is_empty() {
@@ -374,7 +439,8 @@ impl Status {
 
     /// The number of unsettled records as text, such as `12 unsettled records`.
     pub fn unsettled(&self) -> String {
-        let bound = if self.unavailable.is_empty() { "" } else { "at least " };
+        let is_complete = self.unavailable.is_empty() && !self.total.is_counting;
+        let bound = if is_complete { "" } else { "at least " };
         format!("{bound}{}", counted(self.total.unsettled, "unsettled record"))
     }
 }

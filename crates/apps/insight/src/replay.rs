@@ -3,6 +3,7 @@
 
 use quipu_client::{Client, Error, NewRecord, Producer, Record, Result, framework};
 use quipu_types::dead_letters::origin;
+use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
 use tokio::time::Instant;
 
@@ -23,6 +24,8 @@ const READ_AHEAD_RECORDS: usize = 4 * STEP_RECORDS;
 pub struct Replay {
     /// What remains. After a step has failed, continue with the starts from before that step.
     pub extent: Extent,
+    /// Whether delayed records are copied, although they may be cancelled. Otherwise a step fails.
+    pub allows_delayed: bool,
     filter: Filter,
     decoder: Decoder,
     target: std::sync::Arc<framework::Topic>,
@@ -51,7 +54,7 @@ impl Replay {
             )));
         }
 
-        Ok(Self { extent, filter, decoder, target })
+        Ok(Self { extent, allows_delayed: false, filter, decoder, target })
     }
 
     /// Passes over the next records, and returns how many of them would be copied.
@@ -59,7 +62,9 @@ impl Replay {
         let started_at = Instant::now();
         let mut count = 0;
         while !self.extent.is_empty() && started_at.elapsed() < STEP_TIME {
-            count += self.take_matches(usize::MAX, started_at).await?.len() as u64;
+            let records = self.take_matches(usize::MAX, started_at).await?;
+            self.check_delays(&records)?;
+            count += records.len() as u64;
         }
         Ok(count)
     }
@@ -72,11 +77,34 @@ impl Replay {
             && deliveries.len() < STEP_RECORDS
             && started_at.elapsed() < STEP_TIME
         {
-            for record in self.take_matches(STEP_RECORDS - deliveries.len(), started_at).await? {
+            let before = self.extent.clone();
+            let records = self.take_matches(STEP_RECORDS - deliveries.len(), started_at).await?;
+            if let Err(error) = self.check_delays(&records) {
+                if deliveries.is_empty() {
+                    return Err(error);
+                }
+                // Let the next step fail, so that resuming repeats no copy.
+                self.extent = before;
+                break;
+            }
+
+            for record in records {
                 deliveries.push(producer.enqueue(self.copy_of(record)).await?);
             }
         }
         Ok(futures::future::try_join_all(deliveries).await?.len() as u64)
+    }
+
+    fn check_delays(&self, records: &[Record]) -> Result<()> {
+        match records.iter().find(|it| it.header_text(DUE_HEADER).is_some()) {
+            Some(record) if !self.allows_delayed => Err(Error::invalid(format!(
+                "{} is a delayed event, and the queues of {} would deliver its copy even if it is \
+                 cancelled: to accept that, add --delayed, or tick the box in the console",
+                origin(&record.topic, record.partition, record.offset),
+                self.target.name
+            ))),
+            _ => Ok(()),
+        }
     }
 
     async fn take_matches(&mut self, count: usize, started_at: Instant) -> Result<Vec<Record>> {
@@ -111,9 +139,10 @@ impl Replay {
         let Record { topic, partition, offset, key, value, mut headers, .. } = record;
         let origin = origin(&topic, partition, offset);
         headers.retain(|header| ![HEADER, REVISION_HEADER, DELETED_HEADER].contains(&header.key()));
-        // Records without a key keep their order only if they stay together.
-        let partition =
-            if key.is_none() { Some(partition % self.target.partitions()) } else { None };
+        // Records without a key keep their order only if they stay together. A delayed record has
+        // no order, and must be where its ticket cancels it.
+        let is_hashed = key.is_some() || headers.iter().any(|it| it.key() == TICKET_HEADER);
+        let partition = if is_hashed { None } else { Some(partition % self.target.partitions()) };
         let topic = self.target.name.clone();
         NewRecord { topic, partition, key, value, headers, timestamp: None }.header(HEADER, origin)
     }

@@ -48,7 +48,7 @@ pub async fn warnings_of_change(admin: &Admin, change: &TopicChange) -> Result<V
 }
 
 fn queue_warning(queue: &queues::Status) -> Option<String> {
-    if queue.total.unsettled == 0 && queue.unavailable.is_empty() {
+    if !queue.total.may_have_records() && queue.unavailable.is_empty() {
         return None;
     }
     Some(format!(

@@ -9,6 +9,7 @@ use quipu_cli::args::{Format, Global, RecoverArgs};
 use quipu_cli::confirm::confirm;
 use quipu_cli::output;
 use quipu_client::Record;
+use quipu_client::queue::DUE_HEADER;
 use quipu_insight::document::Document;
 use quipu_server::recover::{LostEvents, LostTail, Missing, Report, ShardReport, Survivors};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
@@ -28,8 +29,14 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     }
 
     if let Some(path) = &args.save_events {
-        let EventCounts { saved, omitted } = save_events(&survivors, path)?;
+        let EventCounts { saved, delayed, omitted } = save_events(&survivors, path)?;
         output::note(&format!("{saved} events are in {}", path.display()));
+        if delayed > 0 {
+            output::note(&format!(
+                "{delayed} of them are delayed (header {DUE_HEADER}), and may have been cancelled: \
+                 do not republish them with the others"
+            ));
+        }
         if omitted > 0 {
             output::note(&format!(
                 "{omitted} events of transactions are omitted, because they may have been aborted"
@@ -72,6 +79,8 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
 
 struct EventCounts {
     saved: u64,
+    /// Saved events with a due time, which may have been cancelled.
+    delayed: u64,
     /// Events of transactions, which may have been aborted.
     omitted: u64,
 }
@@ -81,6 +90,7 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts
     let file = File::create_new(path).with_context(|| format!("create {}", path.display()))?;
     let mut out = BufWriter::new(file);
     let mut saved = 0;
+    let mut delayed = 0;
     let mut omitted = 0;
 
     survivors.readable_events(|topic, partition, batch| {
@@ -103,12 +113,13 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts
             serde_json::to_writer(&mut out, &Document::unplaced(&record))?;
             out.write_all(b"\n")?;
             saved += 1;
+            delayed += u64::from(record.header_text(DUE_HEADER).is_some());
         }
         Ok(())
     })?;
 
     out.into_inner()?.sync_all()?;
-    Ok(EventCounts { saved, omitted })
+    Ok(EventCounts { saved, delayed, omitted })
 }
 
 fn show(report: &Report) -> anyhow::Result<()> {

@@ -79,7 +79,16 @@ pub(crate) struct ElasticsearchConfig {
 pub(crate) struct TopicConfig {
     pub(crate) to: String,
     pub(crate) sample: Option<Sample>,
+    pub(crate) delayed: Option<Delayed>,
     pub(crate) cluster: Option<ClusterConfig>,
+}
+
+/// What a topic sink does with delayed events, whose cancellations it cannot copy.
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Delayed {
+    Copy,
+    Skip,
 }
 
 #[derive(Deserialize)]

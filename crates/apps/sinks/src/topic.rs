@@ -8,9 +8,10 @@ use quipu_client::{
     TokenSource, framework, partition_for_key,
 };
 use quipu_types::dead_letters::{REDRIVE_COUNT, REDRIVE_GROUP, origin};
+use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
 
-use crate::config::{ClusterConfig, Sample, TopicConfig};
+use crate::config::{ClusterConfig, Delayed, Sample, TopicConfig};
 use crate::error::Cause;
 use crate::source::{PAUSE_MIN, Source, next_batch};
 
@@ -28,11 +29,12 @@ pub(crate) struct Copier {
     target: Arc<str>,
     partitions: u32,
     sample: Option<Sample>,
+    delayed: Option<Delayed>,
 }
 
 impl Copier {
     pub(crate) async fn open(config: &TopicConfig, source: &Source) -> Result<Self, Cause> {
-        let TopicConfig { to, sample, cluster } = config;
+        let TopicConfig { to, sample, delayed, cluster } = config;
         let client = match cluster {
             Some(cluster) => connect(cluster, source.client.service()).await?,
             None => source.client.clone(),
@@ -51,7 +53,14 @@ impl Copier {
         if framework::topic(&client, to).await?.is_store {
             return Err(invalid_target("a store, whose streams must not get copies"));
         }
-        Ok(Self { client, producer, target: to.as_str().into(), partitions, sample: *sample })
+        Ok(Self {
+            client,
+            producer,
+            target: to.as_str().into(),
+            partitions,
+            sample: *sample,
+            delayed: *delayed,
+        })
     }
 
     pub(crate) async fn run(
@@ -95,7 +104,9 @@ impl Copier {
         let offset = event.offset.to_be_bytes();
         let bucket = partition_for_key(event.key.as_deref().unwrap_or(&offset), BUCKETS);
         let percentile = 100.0 * f64::from(bucket) / f64::from(BUCKETS);
+        let is_skipped = self.delayed == Some(Delayed::Skip) && is_delayed(event);
         event.header(COPY_HEADER).is_none()
+            && !is_skipped
             && self.sample.is_none_or(|Sample(percent)| percentile < percent)
     }
 
@@ -106,6 +117,12 @@ impl Copier {
 
         let mut deliveries = Vec::new();
         for event in &*pending {
+            if self.delayed.is_none() && is_delayed(event) {
+                let why = "the event is delayed, and cancelling it would not cancel its copy: \
+                           give the sink `delayed: copy` or `delayed: skip`";
+                deliveries.push(Err(Error::invalid(why)));
+                continue;
+            }
             match self.producer.enqueue(self.copy_of(event)).await {
                 Err(error) if !is_rejection(&error) => return Err(error),
                 delivery => deliveries.push(delivery),
@@ -134,11 +151,17 @@ impl Copier {
         let Record { topic, partition, offset, key, value, mut headers, .. } = event.clone();
         let origin = origin(&topic, partition, offset);
         headers.retain(|header| !OMITTED_HEADERS.contains(&header.key()));
-        // Records without a key keep their order only if they stay together.
-        let partition = if key.is_none() { Some(partition % self.partitions) } else { None };
+        // Records without a key keep their order only if they stay together. A delayed record has
+        // no order, and must be where its ticket cancels it.
+        let is_hashed = key.is_some() || event.header(TICKET_HEADER).is_some();
+        let partition = if is_hashed { None } else { Some(partition % self.partitions) };
         NewRecord { topic: self.target.clone(), partition, key, value, headers, timestamp: None }
             .header(COPY_HEADER, origin)
     }
+}
+
+fn is_delayed(event: &Record) -> bool {
+    event.header_text(DUE_HEADER).is_some()
 }
 
 /// Whether the event itself is the cause.

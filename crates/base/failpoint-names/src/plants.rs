@@ -258,6 +258,18 @@ pub const PLANTS: &[Plant] = &[
         nodes: Nodes::Every,
     },
     Plant {
+        name: "plant.queues.cancel-ignored",
+        does: "a queue delivers a delayed record that was cancelled",
+        finder: QUEUES,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.queues.due-early",
+        does: "a queue delivers a delayed record before its due time",
+        finder: QUEUES,
+        nodes: Nodes::Every,
+    },
+    Plant {
         name: "plant.queues.lock-unchecked",
         does: "a record is settled with a lock that another receiver has replaced",
         finder: QUEUES,
@@ -266,6 +278,12 @@ pub const PLANTS: &[Plant] = &[
     Plant {
         name: "plant.queues.not-installed",
         does: "a snapshot or a move does not carry the state of queues",
+        finder: QUEUES,
+        nodes: Nodes::Every,
+    },
+    Plant {
+        name: "plant.queues.sweep-skips",
+        does: "a queue loses the records of a parked key",
         finder: QUEUES,
         nodes: Nodes::Every,
     },

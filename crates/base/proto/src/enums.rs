@@ -3,9 +3,11 @@
 use std::fmt;
 
 use quipu_types::Enforcement;
-use quipu_types::queue::{EntryState, Handling, SettleOutcome, Verdict};
+use quipu_types::queue::{EntryState, Handling, ReviseOutcome, SettleOutcome, Verb, Verdict};
 use serde::{Serialize, Serializer};
 
+use crate::v1::revise_queue_request::Verb as WireVerb;
+use crate::v1::revise_queue_response::Outcome as WireReviseOutcome;
 use crate::v1::settle_response::Outcome as WireOutcome;
 use crate::v1::settlement::Verdict as WireVerdict;
 use crate::v1::wait_settled_response::Handling as WireHandling;
@@ -35,7 +37,9 @@ macro_rules! same_variants {
 same_variants!(Verdict, WireVerdict: Ack, Nack, Defer, Renew, Reject);
 same_variants!(SettleOutcome, WireOutcome: Done, AlreadySettled, LockLost, Exhausted);
 same_variants!(Handling, WireHandling: Handled, NotHandled, Pending, Unknown);
-same_variants!(EntryState, QueueEntryState: Ready, Locked, Delayed, Retrying, Blocked);
+same_variants!(EntryState, QueueEntryState: Ready, Locked, Delayed, Retrying, Blocked, Backlog);
+same_variants!(Verb, WireVerb: Drop, DeadLetter, Run);
+same_variants!(ReviseOutcome, WireReviseOutcome: Done, AlreadySettled, Locked, NotWaiting);
 same_variants!(Enforcement, WireEnforcement: Off, Accept, Require);
 
 /// Implements `Display` and `Serialize` with these names.
@@ -87,6 +91,7 @@ names!(QueueEntryState {
     Delayed => "delayed",
     Retrying => "retrying",
     Blocked => "blocked",
+    Backlog => "backlog",
 });
 
 /// Serializes a field of the enum `E`, which prost stores as a number, by its name.

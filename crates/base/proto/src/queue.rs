@@ -1,9 +1,11 @@
-//! Describes a queue, for the listener and the test broker.
+//! Converts the messages about queues, for the listener and the test broker.
 
 use std::collections::BTreeMap;
 
-use quipu_types::TopicId;
-use quipu_types::queue::{QueueId, QueueRecord, QueueSettings};
+use quipu_types::queue::{
+    Purge, PurgePreview, QueueId, QueueRecord, QueueSettings, Revision, Selection, UnsettledPage,
+};
+use quipu_types::{Offset, TimestampMs, TopicId};
 
 use crate::v1;
 
@@ -62,5 +64,70 @@ impl v1::Queue {
             partitions,
             is_state_hidden: false,
         }
+    }
+}
+
+impl v1::ListUnsettledRequest {
+    /// Returns `None` if the state is unknown.
+    #[must_use]
+    pub fn selection(&self) -> Option<Selection> {
+        let state = match self.state {
+            Some(number) => Some(v1::QueueEntryState::decode(number)?),
+            None => None,
+        };
+        let end = Offset::new(self.end_offset.unwrap_or(u64::MAX));
+        Some(Selection {
+            offsets: Offset::new(self.start_offset)..end,
+            key: self.key.clone(),
+            state,
+        })
+    }
+}
+
+impl From<UnsettledPage> for v1::ListUnsettledResponse {
+    fn from(page: UnsettledPage) -> Self {
+        let records = page.records.into_iter().map(|record| v1::UnsettledRecord {
+            offset: record.offset.get(),
+            state: v1::QueueEntryState::encode(record.state),
+            timestamp_ms: record.timestamp.get(),
+            key: record.key,
+            until_ms: record.until.map(TimestampMs::get),
+            deliveries: record.deliveries,
+            is_exhausted: record.is_exhausted,
+        });
+        Self {
+            records: records.collect(),
+            next_offset: page.rest.start.get(),
+            end_offset: page.rest.end.get(),
+            error: None,
+        }
+    }
+}
+
+impl v1::ReviseQueueRequest {
+    /// Returns `None` if the verb is unknown.
+    #[must_use]
+    pub fn revision(&self) -> Option<Revision> {
+        Some(Revision {
+            verb: v1::revise_queue_request::Verb::decode(self.verb)?,
+            offsets: self.offsets.iter().copied().map(Offset::new).collect(),
+            includes_locked: self.includes_locked,
+        })
+    }
+}
+
+impl v1::PurgeQueueRequest {
+    /// The records to drop.
+    #[must_use]
+    pub fn purge(&self) -> Purge {
+        let due_by =
+            if self.includes_delayed { None } else { Some(TimestampMs::new(self.due_by_ms)) };
+        Purge { end: Offset::new(self.end_offset), due_by }
+    }
+}
+
+impl From<PurgePreview> for v1::PurgeQueueResponse {
+    fn from(PurgePreview { end, now, due, delayed, is_counting }: PurgePreview) -> Self {
+        Self { end_offset: end.get(), due_by_ms: now.get(), due, delayed, is_counting, error: None }
     }
 }

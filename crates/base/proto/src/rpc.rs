@@ -1,11 +1,22 @@
 //! What clients and nodes know about a method. `build.rs` implements it from `proto/`.
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 
 use prost::Message;
 
 use crate::Encoding;
-use crate::v1::{Error, Operation};
+use crate::v1::{CancelDelayedRequest, Error, Operation};
+
+/// Omits the secret.
+impl Debug for CancelDelayedRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CancelDelayedRequest")
+            .field("topic_id", &self.topic_id)
+            .field("partition", &self.partition)
+            .field("due_ms", &self.due_ms)
+            .finish_non_exhaustive()
+    }
+}
 
 /// The request of a method.
 pub trait Rpc: Message + Encoding + Clone + Default + 'static {

@@ -132,7 +132,7 @@ error_codes! {
     RegistryFull = 1814, "REGISTRY_FULL", "The schema registry has reached a limit; delete versions permanently.";
     InvalidSchemaVersion = 1815, "INVALID_SCHEMA_VERSION", "The version number is out of bounds.";
     InvalidQueue = 1901, "INVALID_QUEUE", "The name or a setting of the queue is invalid, or a limit on queues is reached.";
-    UnknownQueue = 1902, "UNKNOWN_QUEUE", "The topic has no such queue, or the queue was reset since the caller looked it up.";
+    UnknownQueue = 1902, "UNKNOWN_QUEUE", "The topic has no such queue, or the queue was recreated since the caller looked it up.";
     QueueConflict = 1903, "QUEUE_CONFLICT", "The queue exists with another `order` or other `types`, or the topic would both be \
          compacted and have queues.";
     LockLost = 1904, "LOCK_LOST", "The lock has ended, or another receiver has the record; nothing changed.";

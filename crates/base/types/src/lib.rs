@@ -52,7 +52,7 @@ pub use list::{abridged, named};
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
 pub use operation_error::{OperationError, comma_separated};
-pub use partitioner::partition_for_key;
+pub use partitioner::{key_hash, partition_for_key};
 pub use quipu_derive::OperationError;
 pub use raft::{EntryId, LogIndex, Term};
 pub use security::{Enforcement, Secret};

@@ -174,9 +174,9 @@ pub const QUEUE_RECEIVE_BYTES_MAX: usize = 8 << 20;
 pub const QUEUE_WAIT_MS_MAX: u32 = FETCH_WAIT_MS_MAX;
 /// Maximum length of a receiver's name, which the leader keeps for each lock.
 pub const QUEUE_RECEIVER_BYTES_MAX: usize = 64;
-/// Number of queue entries per partition at which admission stops. They are transferred as one log
-/// entry when the partition moves.
-pub const PARTITION_QUEUE_ENTRIES_MAX: usize = 40_000;
+/// Number of queue entries and parked keys per partition at which admission stops. They are
+/// transferred as one log entry when the partition moves.
+pub const PARTITION_QUEUE_ENTRIES_MAX: usize = 32_000;
 /// Number of queue entries per shard at which admission stops. All of them are kept in memory.
 pub const SHARD_QUEUE_ENTRIES_MAX: usize = 1_000_000;
 /// Number of entries that each queue may have in a partition even if the partition or its shard is

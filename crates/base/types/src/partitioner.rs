@@ -11,7 +11,13 @@
 #[must_use]
 pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
     assert!(partitions > 0, "a topic has at least one partition");
-    (murmur2(key) & 0x7FFF_FFFF) % partitions
+    key_hash(key) % partitions
+}
+
+/// The hash that [`partition_for_key`] divides by the number of partitions.
+#[must_use]
+pub fn key_hash(key: &[u8]) -> u32 {
+    murmur2(key) & 0x7FFF_FFFF
 }
 
 /// MurmurHash2, 32 bits, little-endian, with Kafka's seed (`Utils.murmur2`).

@@ -1,7 +1,9 @@
 //! Queues: their definitions, the rules for changing them, and the values in their calls. The
 //! cluster's metadata and the test broker both change queues with [`QueueChange::apply`].
 
+mod cancel;
 mod lifetime;
+mod revision;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -12,13 +14,18 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::cancel::{cancel_offsets, check_cancel_due, check_cancel_topic};
 pub use self::lifetime::{InvalidDelay, Lifetime, parse_due};
+pub use self::revision::{
+    Purge, PurgePreview, ReviseOutcome, Revision, Selection, Unsettled, UnsettledPage, Verb,
+    listed_key,
+};
 pub use self::settings::{Order, QueueSettings};
 pub use self::ticket::{TICKET_HEADER, TicketHash, TicketSecret};
 pub use crate::ids::QueueId;
 use crate::limits::{
-    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, TOPIC_DELETED_QUEUES_MAX, TOPIC_QUEUE_STARTS_MAX,
-    TOPIC_QUEUES_MAX,
+    CLUSTER_QUEUES_MAX, GROUP_NAME_BYTES_MAX, QUEUE_CALL_ITEMS_MAX, QUEUE_DELAY_MAX,
+    TOPIC_DELETED_QUEUES_MAX, TOPIC_QUEUE_STARTS_MAX, TOPIC_QUEUES_MAX,
 };
 use crate::{Offset, OperationError, PartitionIndex};
 
@@ -51,6 +58,8 @@ pub enum EntryState {
     Retrying,
     /// The record waits until an earlier record with the same key is settled.
     Blocked,
+    /// The record waits in the log, behind the ready records. No entry has this state.
+    Backlog,
 }
 
 /// What the holder of a lock does with its record.
@@ -143,8 +152,6 @@ pub enum QueueChange {
     },
     /// Changes the given settings.
     Alter { settings: BTreeMap<String, String> },
-    /// Replaces the id and the start offsets.
-    Reset { id: QueueId, starts: Vec<(u32, u64)> },
     /// Removes the queue, and keeps its name, so that a restarted service does not create it again.
     Delete,
 }
@@ -201,10 +208,6 @@ impl QueueChange {
             (Self::Alter { settings }, Some(old)) => {
                 let settings = old.settings.altered(topic.name, name, settings)?;
                 QueueRecord { id: old.id, settings, starts: old.starts.clone() }
-            }
-            (Self::Reset { id, starts }, Some(old)) => {
-                let starts = checked_starts(topic, queues, name, starts)?;
-                QueueRecord { id: *id, settings: old.settings.clone(), starts }
             }
             (Self::Delete, Some(_)) => {
                 queues.remove(name);
@@ -269,7 +272,7 @@ pub enum QueueError {
     )]
     #[op(QueueDeleted, topic, queue)]
     Deleted { topic: String, queue: String },
-    #[error("queue {queue:?} of topic {topic} was reset or recreated, which ended its locks")]
+    #[error("queue {queue:?} of topic {topic} was recreated, which ended its locks")]
     #[op(UnknownQueue, topic, queue)]
     Replaced { topic: String, queue: String },
     #[error(
@@ -284,6 +287,15 @@ pub enum QueueError {
     )]
     #[op(QueueConflict, topic)]
     Compacted { topic: String },
+    #[error("topic {topic} is internal, and has no delayed records to cancel")]
+    #[op(TopicProtected, topic)]
+    CancelInternal { topic: String },
+    #[error("the ticket is due in {delay_ms} ms, but no delay exceeds 365d: check the ticket")]
+    #[op(InvalidDelay, actual = delay_ms, limit = QUEUE_DELAY_MAX.as_millis())]
+    CancelDue { delay_ms: u64 },
+    #[error("the range {start}..{end} has no record to cancel: give an end above the start")]
+    #[op(Malformed, start, end)]
+    CancelOffsets { start: u64, end: u64 },
     #[error("topic {topic} has {TOPIC_QUEUES_MAX} queues, which is the limit: delete one first")]
     #[op(InvalidQueue, topic, limit = TOPIC_QUEUES_MAX)]
     TooMany { topic: String },
@@ -302,6 +314,15 @@ pub enum QueueError {
     #[error("a queue cannot start at offset {offset} of {topic}/{partition}, which ends at {end}")]
     #[op(OffsetOutOfRange, topic, partition, offset, end)]
     StartBeyondEnd { topic: String, partition: u32, offset: u64, end: u64 },
+    #[error("the range {start}..{end} is reversed: give the lower offset first")]
+    #[op(Malformed, start, end)]
+    ReversedRange { start: u64, end: u64 },
+    #[error(
+        "these {count} offsets cannot be revised: give 1 to {QUEUE_CALL_ITEMS_MAX} different \
+         offsets in ascending order"
+    )]
+    #[op(Malformed, actual = count, limit = QUEUE_CALL_ITEMS_MAX)]
+    Offsets { count: usize },
     #[error(
         "queue {queue:?} of topic {topic} still needs the records from offset {floor}: delete only \
          earlier ones, or use `quipu topic trim --force`"

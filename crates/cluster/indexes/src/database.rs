@@ -46,6 +46,10 @@ impl Database {
         result
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        self.state.read().table.get().is_some()
+    }
+
     pub(crate) fn open(&self) -> Result<()> {
         self.with_table(|_, _| Ok(()))
     }

@@ -52,3 +52,9 @@ impl From<KvError> for IndexError {
         Self::Failed { reason: error.to_string(), is_damaged: !error.is_failed_write() }
     }
 }
+
+impl From<quipu_delivery::IndexError> for IndexError {
+    fn from(error: quipu_delivery::IndexError) -> Self {
+        Self::damaged(&error.0)
+    }
+}

@@ -1,5 +1,6 @@
 //! The rows of one kind in one partition, and how they follow its log. All calls block.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_kv::{Change, IndexTable, WriteBatch};
@@ -32,8 +33,12 @@ pub(crate) struct Index {
     /// Identifies, by its progress channel, the local copy of the partition against which
     /// `coverage` was verified. `None` if it is not verified.
     verified: Option<watch::Receiver<Progress>>,
-    /// The log start and the high watermark at the last step. Lookups ignore rows below that start.
+    /// The log start and the high watermark at the last step.
     log: Progress,
+    /// The range of the log that should be indexed, as of the last step.
+    wanted: Range<Offset>,
+    /// What a back-fill in progress has indexed below `coverage`. A restart repeats it.
+    backfilled: Option<Range<Offset>>,
     /// The key at which the deletion of rows below the log start continues, if one is in progress.
     next_prune_key: Option<Vec<u8>>,
 }
@@ -47,6 +52,8 @@ impl Index {
             coverage: None,
             verified: None,
             log: Progress::default(),
+            wanted: Offset::ZERO..Offset::ZERO,
+            backfilled: None,
             next_prune_key: None,
         }
     }
@@ -55,31 +62,89 @@ impl Index {
     /// the whole log as it was at the call. A follower also gets 0 if its log is behind the index,
     /// and indexes nothing until the log has caught up.
     pub(crate) fn step(&mut self, handle: &PartitionHandle, role: Role) -> Result<u64> {
-        self.log = handle.progress();
-        self.verify(handle, role)?;
+        let Some(start) = self.kind.start(handle) else { return Ok(0) };
+        self.observe(handle, role, start)?;
         if self.verified.is_none() {
             return Ok(0);
         }
+        self.step_toward(handle, &self.wanted.clone())
+    }
 
-        if self.end() < self.log.log_start() {
+    /// Like [`Self::step`] on a leader, but only for the records in `needed`.
+    pub(crate) fn step_for(
+        &mut self,
+        handle: &PartitionHandle,
+        needed: &Range<Offset>,
+    ) -> Result<u64> {
+        let start = self.kind.start(handle).map_or(needed.start, |it| it.min(needed.start));
+        self.observe(handle, Role::Leader, start)?;
+        self.step_toward(handle, needed)
+    }
+
+    /// Notes the state of the log, and discards rows that cannot be continued.
+    fn observe(&mut self, handle: &PartitionHandle, role: Role, start: Offset) -> Result<()> {
+        self.log = handle.progress();
+        let end = self.kind.end(handle).max(self.log_start());
+        self.wanted = start.clamp(self.log_start(), end)..end;
+
+        self.verify(handle, role)?;
+        if self.verified.is_some() && self.end() < self.log_start() {
             self.clear()?;
         }
-        if self.lag() > 0 {
+        Ok(())
+    }
+
+    fn step_toward(&mut self, handle: &PartitionHandle, needed: &Range<Offset>) -> Result<u64> {
+        if self.end() < needed.end.min(self.wanted.end) {
             self.extend(handle)?;
         }
-        Ok(self.lag())
+        if self.starts_above(needed.start) {
+            self.backfill(handle)?;
+        }
+        Ok(self.missing(needed))
     }
 
     pub(crate) fn log_start(&self) -> Offset {
         self.log.log_start()
     }
 
+    /// The offsets whose rows are all present.
+    pub(crate) fn covered(&self) -> Range<Offset> {
+        match self.coverage {
+            Some(coverage) => coverage.start..coverage.end,
+            None => self.wanted.start..self.wanted.start,
+        }
+    }
+
     pub(crate) fn end(&self) -> Offset {
-        self.coverage.map_or_else(|| self.log.log_start(), |it| it.end)
+        self.covered().end
     }
 
     pub(crate) fn lag(&self) -> u64 {
-        self.log.high_watermark().get().saturating_sub(self.end().get())
+        self.missing(&self.wanted)
+    }
+
+    /// How many records must be indexed before `needed` is covered.
+    fn missing(&self, needed: &Range<Offset>) -> u64 {
+        let mut missing = needed.end.get().saturating_sub(self.end().get());
+        if self.starts_above(needed.start) {
+            missing += self.covered().start.get() - self.backfilled().end.get();
+        }
+        missing
+    }
+
+    /// Whether the log has records from `offset` on that lie below the coverage.
+    fn starts_above(&self, offset: Offset) -> bool {
+        offset.max(self.log_start()) < self.covered().start
+    }
+
+    /// A back-fill starts at the log start, and starts again if a trim overtakes it.
+    fn backfilled(&self) -> Range<Offset> {
+        let log_start = self.log_start();
+        match &self.backfilled {
+            Some(done) if done.end >= log_start => done.clone(),
+            Some(_) | None => log_start..log_start,
+        }
     }
 
     /// Discards the rows if they are those of another log: `quipu recover` and a relaxed
@@ -92,10 +157,11 @@ impl Index {
         }
 
         self.verified = None;
+        self.backfilled = None;
         self.next_prune_key = None;
         self.coverage = self.get(&self.kind.keys().coverage(self.id))?;
-        if let Some(Coverage { start, end, checksum }) = self.coverage {
-            let is_behind = self.log.high_watermark() < end || self.log.log_start() < start;
+        if let Some(Coverage { end, checksum, .. }) = self.coverage {
+            let is_behind = self.wanted.end < end;
             if is_behind && role == Role::Follower {
                 return Ok(());
             }
@@ -111,7 +177,7 @@ impl Index {
 
     fn extend(&mut self, handle: &PartitionHandle) -> Result<()> {
         let from = self.end();
-        let derived = self.kind.derive(handle, from..self.log.high_watermark(), STEP_BYTES)?;
+        let derived = self.kind.derive(handle, from..self.wanted.end, STEP_BYTES)?;
 
         let mut rows = WriteBatch::new();
         for (key, value) in derived.rows {
@@ -122,16 +188,45 @@ impl Index {
         self.write(rows, Some(Coverage { start, end: derived.end, checksum: derived.checksum }))
     }
 
+    /// Indexes some records below the coverage, which stays usable meanwhile.
+    fn backfill(&mut self, handle: &PartitionHandle) -> Result<()> {
+        let mut coverage = self.coverage.expect("without rows, it starts where it is needed");
+        let done = self.backfilled();
+        let derived = self.kind.derive(handle, done.end..coverage.start, STEP_BYTES)?;
+
+        let mut rows = WriteBatch::new();
+        for (key, value) in derived.rows {
+            if !self.has_later_row(&key, &value)? {
+                rows.push(Change::Put(key, value));
+            }
+        }
+
+        // A pass of pruning would delete the new rows.
+        self.next_prune_key = None;
+        let is_complete = derived.end >= coverage.start;
+        if is_complete {
+            coverage.start = done.start;
+        }
+        self.write(rows, Some(coverage))?;
+        self.backfilled = (!is_complete).then_some(done.start..derived.end);
+        Ok(())
+    }
+
+    fn has_later_row(&self, key: &[u8], value: &[u8]) -> Result<bool> {
+        let Some(stored) = self.table.get(key)? else { return Ok(false) };
+        Ok(self.kind.offset_of(&stored)? > self.kind.offset_of(value)?)
+    }
+
     /// Deletes some rows below the log start, and returns whether more may remain. A pass reads all
     /// rows, so it starts only when a quarter of them can be deleted.
-    pub(crate) fn prune(&mut self) -> Result<bool> {
+    pub(crate) fn prune(&mut self, handle: &PartitionHandle) -> Result<bool> {
         let Some(mut coverage) = self.coverage else { return Ok(false) };
         if self.verified.is_none() {
             return Ok(false);
         }
 
-        let log_start = self.log.log_start();
-        let trimmed_records = log_start.get().saturating_sub(coverage.start.get());
+        let new_start = self.kind.prune_below(handle, self.log_start());
+        let trimmed_records = new_start.get().saturating_sub(coverage.start.get());
         let covered_records = coverage.end.get() - coverage.start.get();
         if self.next_prune_key.is_none() && trimmed_records <= covered_records / 4 {
             return Ok(false);
@@ -141,7 +236,8 @@ impl Index {
         let mut deletions = WriteBatch::new();
         if self.next_prune_key.is_none() {
             // A new pass starts.
-            coverage.start = log_start;
+            coverage.start = new_start;
+            self.backfilled = None;
         }
         let from = self.next_prune_key.take().unwrap_or(keys.start);
 
@@ -178,6 +274,9 @@ impl Index {
     }
 
     pub(crate) fn clear(&mut self) -> Result<()> {
+        self.backfilled = None;
+        self.next_prune_key = None;
+
         let mut rows = WriteBatch::new();
         rows.push(Change::DeleteRange(self.kind.keys().all_rows(self.id)));
         self.write(rows, None)
@@ -192,6 +291,11 @@ impl Index {
         self.table.write(rows)?;
         self.coverage = coverage;
         Ok(())
+    }
+
+    /// Whether the database has rows of this index, verified or not.
+    pub(crate) fn is_stored(&self) -> Result<bool> {
+        Ok(self.table.get(&self.kind.keys().coverage(self.id))?.is_some())
     }
 
     pub(crate) fn get<T: Row>(&self, key: &[u8]) -> Result<Option<T>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{CONFIRM_INDEXED, Image};
-use quipu_node::{Node, Payload};
+use quipu_node::Payload;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_shard::Shard;
@@ -85,8 +85,9 @@ impl Indexer {
     async fn run(mut self) {
         let mut images = self.indexes.node.metadata.watch();
         loop {
+            let has_indexes = !self.indexes.health.lock().is_empty();
             let needs_indexes = |image: &Arc<Image>| {
-                image.topics.values().any(|topic| Kind::of(topic).next().is_some())
+                has_indexes || image.topics.values().any(|topic| Kind::of(topic).next().is_some())
             };
             // Otherwise, a pass still runs after the timeout, to delete old rows.
             let _ = tokio::time::timeout(CLEANUP_INTERVAL, images.wait_for(needs_indexes)).await;
@@ -106,7 +107,7 @@ impl Indexer {
         let mut has_more = false;
         let mut has_copies = false;
         for kind in Kind::ALL {
-            let copies = local_copies(&self.indexes.node, kind);
+            let copies = local_copies(&self.indexes, kind);
             has_copies |= !copies.is_empty();
             has_more |= self.step_each(kind, &copies);
         }
@@ -126,6 +127,10 @@ impl Indexer {
             if node.is_stopping() {
                 break;
             }
+            if kind.start(handle).is_none() {
+                health.lock().insert((kind, id), Ok(()));
+                continue;
+            }
 
             let result = database.with(kind, id, |index| {
                 let step_result = index.step(handle, role_of(shard, handle));
@@ -135,7 +140,7 @@ impl Indexer {
                 if lag > 0 {
                     has_more = true;
                 } else {
-                    has_more |= index.prune()?;
+                    has_more |= index.prune(handle)?;
                 }
                 if lag > kind.lag_max() { Err(IndexError::Indexing { lag }) } else { Ok(()) }
             });
@@ -163,17 +168,21 @@ impl Indexer {
 
         if self.cleanup_at.is_past(&node.clock) {
             self.cleanup_at = Deadline::after(&node.clock, CLEANUP_INTERVAL);
-            let in_use = indexes_in_use(node);
+            let mut in_use = indexes_in_use(&self.indexes);
+            // A call can need an index that this task does not keep, as in a topic without queues.
+            partition_threads.lock().retain(|id, threads| {
+                in_use.insert(*id);
+                Arc::strong_count(threads) > 1
+            });
 
-            partition_threads.lock().retain(|id, _| in_use.contains(id));
             if in_use.is_empty() {
                 return database.delete();
             }
             database.retain(|kind, id| in_use.contains(&(kind, id)))?;
         }
 
-        // Opening takes ten flushes in a row, so it starts before the first partition is open.
-        if !has_copies && !indexes_in_use(node).is_empty() {
+        // Opening takes ten flushes in a row, so it starts before the first row is needed.
+        if !database.is_open() && !indexes_in_use(&self.indexes).is_empty() {
             database.open()?;
         }
 
@@ -187,6 +196,7 @@ impl Indexer {
     }
 
     fn warn(&self, error: &IndexError) {
+        metrics::count_failure();
         if let Some(suppressed) = self.log.admit(&self.indexes.node.clock) {
             tracing::warn!(%error, suppressed, "cannot update an index; retrying");
         }
@@ -194,7 +204,7 @@ impl Indexer {
 }
 
 /// A copy that its shard does not serve, such as one that is still arriving, counts as a follower.
-fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
+pub(crate) fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
     let is_leader = shard.is_ready_leader()
         && shard
             .partition(copy.id())
@@ -204,11 +214,12 @@ fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
 
 /// The indexes of the partitions that are on this node, or that the image assigns to it. The image
 /// also has the partitions of shards that are not open yet.
-fn indexes_in_use(node: &Node) -> BTreeSet<IndexId> {
+fn indexes_in_use(indexes: &Indexes) -> BTreeSet<IndexId> {
+    let node = &indexes.node;
     let image = node.image();
     let mut in_use = BTreeSet::new();
     for kind in Kind::ALL {
-        in_use.extend(local_copies(node, kind).into_keys().map(|partition| (kind, partition)));
+        in_use.extend(local_copies(indexes, kind).into_keys().map(|partition| (kind, partition)));
     }
     for (shard, _) in image.shards_on(node.id) {
         for (partition, topic) in image.partitions_of(shard) {
@@ -220,10 +231,20 @@ fn indexes_in_use(node: &Node) -> BTreeSet<IndexId> {
 
 /// The partitions on this node that can have rows of a kind. Of the two copies of a moving
 /// partition, it prefers an open one, and then the longer one.
-fn local_copies(node: &Node, kind: Kind) -> Copies {
+fn local_copies(indexes: &Indexes, kind: Kind) -> Copies {
+    // The census of a topic without queues requests an index, which is kept from then on.
+    let mut used: BTreeSet<IndexId> = indexes.health.lock().keys().copied().collect();
+    used.extend(indexes.partition_threads.lock().keys().copied());
+    let used_topics: BTreeSet<_> =
+        used.iter().filter(|(other, _)| *other == kind).map(|(_, id)| id.topic).collect();
+
+    let node = &indexes.node;
     let image = node.image();
     let mut copies = BTreeMap::new();
-    for topic in image.topics.values().filter(|topic| kind.applies_to(topic)) {
+    for topic in image.topics.values() {
+        if !kind.applies_to(topic) && !used_topics.contains(&topic.id) {
+            continue;
+        }
         for (id, current_shard) in topic.placed() {
             let target_shard = topic.moves.get(&id.index).map(|moving| moving.to);
             let best = [target_shard, Some(current_shard)]
@@ -234,7 +255,9 @@ fn local_copies(node: &Node, kind: Kind) -> Copies {
                 .max_by_key(|(copy, _)| {
                     (copy.ownership.is_open(), copy.handle.progress().high_watermark())
                 });
-            if let Some((copy, shard)) = best {
+            if let Some((copy, shard)) = best
+                && (kind.applies_to(topic) || kind.start(&copy.handle).is_some())
+            {
                 copies.insert(id, (shard, copy.handle));
             }
         }

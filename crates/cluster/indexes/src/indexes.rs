@@ -14,12 +14,15 @@ use tokio::sync::Semaphore;
 use crate::database::Database;
 use crate::error::{IndexError, Result};
 use crate::kind::{IndexId, Kind};
+use crate::pacer::Pacer;
 
 /// Maximum number of blocking threads that lookups use, so that they do not delay
 /// fetches. One partition gets at most [`PARTITION_THREADS_MAX`], so that a slow partition does not
 /// delay the others.
 const THREADS_MAX: usize = 32;
 const PARTITION_THREADS_MAX: usize = 4;
+/// Maximum number of calls that take a step in an index that is far behind. The others wait in order.
+const REBUILDS_MAX: usize = 2;
 
 type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
 
@@ -30,8 +33,11 @@ pub struct Indexes {
     /// The result of the indexer's last step in each index. An error means that the index has
     /// failed, or is too far behind to serve calls promptly.
     pub(crate) health: Mutex<BTreeMap<IndexId, Result<()>>>,
+    /// Has every index that a call has used since the last cleanup.
     pub(crate) partition_threads: Mutex<BTreeMap<IndexId, Arc<Semaphore>>>,
     threads: Arc<Semaphore>,
+    pub(crate) rebuilds: Semaphore,
+    pub(crate) census_pacer: Pacer,
     repair: OnceLock<Repair>,
 }
 
@@ -45,6 +51,8 @@ impl Indexes {
             health: Mutex::default(),
             partition_threads: Mutex::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            rebuilds: Semaphore::new(REBUILDS_MAX),
+            census_pacer: Pacer::new(node.clock.clone()),
             repair: OnceLock::new(),
         })
     }

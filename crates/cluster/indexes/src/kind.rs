@@ -7,7 +7,8 @@ use quipu_partition::PartitionHandle;
 use quipu_types::health::Problem;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicName};
 
-use crate::error::Result;
+use crate::delays::rows as delay_rows;
+use crate::error::{IndexError, Result};
 use crate::row::{self, Derived, Keys};
 use crate::streams::rows::{self as stream_rows, EventRow};
 
@@ -19,10 +20,12 @@ pub(crate) type IndexId = (Kind, PartitionId);
 pub enum Kind {
     /// The events of a store, by stream and revision or id.
     Streams,
+    /// The delayed and the withdrawn records of a topic with queues.
+    Delays,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 1] = [Self::Streams];
+    pub(crate) const ALL: [Self; 2] = [Self::Streams, Self::Delays];
 
     /// The kinds of which the partitions of a topic can have rows.
     pub fn of(topic: &TopicRecord) -> impl Iterator<Item = Self> {
@@ -32,12 +35,40 @@ impl Kind {
     pub(crate) fn applies_to(self, topic: &TopicRecord) -> bool {
         match self {
             Self::Streams => topic.config.is_store,
+            Self::Delays => !topic.queues.is_empty(),
         }
     }
 
     pub(crate) fn keys(self) -> Keys {
         match self {
             Self::Streams => Keys::STREAMS,
+            Self::Delays => Keys::DELAYS,
+        }
+    }
+
+    /// The lowest offset that needs rows. `None` if the partition needs no index.
+    pub(crate) fn start(self, handle: &PartitionHandle) -> Option<Offset> {
+        let log_start = handle.progress().log_start();
+        match self {
+            Self::Streams => Some(log_start),
+            Self::Delays => handle.queues().borrow().index_from(log_start),
+        }
+    }
+
+    /// The offset up to which rows can be derived.
+    pub(crate) fn end(self, handle: &PartitionHandle) -> Offset {
+        match self {
+            Self::Streams => handle.progress().high_watermark(),
+            Self::Delays => handle.last_stable(),
+        }
+    }
+
+    /// The offset below which rows may be deleted.
+    pub(crate) fn prune_below(self, handle: &PartitionHandle, log_start: Offset) -> Offset {
+        match self {
+            Self::Streams => log_start,
+            // The rows of trimmed delays stay until a census has counted them as lost.
+            Self::Delays => handle.queues().borrow().prune_below(log_start),
         }
     }
 
@@ -50,6 +81,7 @@ impl Kind {
     ) -> Result<Derived> {
         match self {
             Self::Streams => stream_rows::derive(handle, offsets, bytes_max),
+            Self::Delays => delay_rows::derive(handle, offsets, bytes_max),
         }
     }
 
@@ -57,6 +89,7 @@ impl Kind {
     pub(crate) fn offset_of(self, value: &[u8]) -> Result<Offset> {
         match self {
             Self::Streams => Ok(row::decode::<EventRow>(value)?.offset),
+            Self::Delays => quipu_delivery::row_source(value).ok_or_else(IndexError::malformed_row),
         }
     }
 
@@ -65,6 +98,8 @@ impl Kind {
         match self {
             // A call indexes this many itself in a fraction of a second.
             Self::Streams => 20_000,
+            // Most records have no row, and a busy partition gets a fraction of this between passes.
+            Self::Delays => 1_000_000,
         }
     }
 
@@ -76,6 +111,7 @@ impl Kind {
     ) -> Problem {
         match self {
             Self::Streams => Problem::StreamsUnavailable { topic, partition, reason },
+            Self::Delays => Problem::DelaysUnavailable { topic, partition, reason },
         }
     }
 }

@@ -10,6 +10,7 @@
 //! - Start reading at `kind.rs`, then `index.rs`.
 
 mod database;
+mod delays;
 mod erasure;
 mod error;
 mod index;
@@ -17,9 +18,11 @@ mod indexer;
 mod indexes;
 mod kind;
 mod metrics;
+mod pacer;
 mod row;
 mod streams;
 
+pub use delays::DelayRows;
 pub use error::IndexError;
 pub use indexes::Indexes;
 pub use kind::Kind;

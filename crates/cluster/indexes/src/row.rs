@@ -65,6 +65,7 @@ pub(crate) struct Keys {
 impl Keys {
     // Persisted; never reuse.
     pub(crate) const STREAMS: Self = Self { coverage: 3, row: 4 };
+    pub(crate) const DELAYS: Self = Self { coverage: 5, row: 6 };
 
     pub(crate) fn coverage(self, partition: PartitionId) -> Vec<u8> {
         key(self.coverage, partition, &[])

@@ -21,7 +21,7 @@ pub(crate) const TRANSFER_LEADER: u32 = 0x0002;
 pub(crate) const REBUILD: u32 = 0x0003;
 /// Requests that the leader of a shard confirm that it still has a quorum.
 pub(crate) const CONFIRM_LEADER: u32 = 0x0004;
-/// Requests that a node confirm that it could serve a shard's streams if it were the leader.
+/// Requests that a node confirm that its indexes of a shard are current enough for a leader.
 pub const CONFIRM_INDEXED: u32 = 0x0005;
 
 /// How long a leader waits for its followers to confirm its leadership.

@@ -250,6 +250,9 @@ pub struct TopicRecord {
     pub partitions: Vec<ShardId>,
     /// The partition count at creation; partitions beyond it were added later.
     pub partitions_first: u32,
+    /// The partition count after each addition of partitions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grown_to: Vec<u32>,
     /// The replication factor.
     pub replication: u8,
     /// Whether the factor is below three only because the cluster had too few nodes. If so, the
@@ -288,6 +291,12 @@ pub struct TopicRecord {
 }
 
 impl TopicRecord {
+    /// Each partition count that the topic has had, in ascending order.
+    #[must_use]
+    pub fn partition_counts(&self) -> Vec<u32> {
+        std::iter::once(self.partitions_first).chain(self.grown_to.iter().copied()).collect()
+    }
+
     /// Every partition with its shard, by index.
     pub fn placed(&self) -> impl Iterator<Item = (PartitionId, ShardId)> + '_ {
         (0..)
@@ -631,6 +640,7 @@ pub(crate) mod tests {
             name: TopicName::new(name).expect("valid"),
             partitions: shards.iter().copied().map(ShardId::new).collect(),
             partitions_first: 0,
+            grown_to: Vec::new(),
             replication: 3,
             config: TopicConfig::default(),
             own: BTreeSet::new(),

@@ -187,6 +187,7 @@ mod tests {
             name: TopicName::new("a").unwrap(),
             partitions: vec![shard(1), shard(2)],
             partitions_first: 2,
+            grown_to: Vec::new(),
             replication: 3,
             config,
             own,

@@ -487,6 +487,7 @@ fn create_topic(
         name: new.name,
         partitions,
         partitions_first: partition_count,
+        grown_to: Vec::new(),
         replication,
         lacks_nodes: chosen_replication.is_none() && replication < REPLICATION_DEFAULT,
         was_compacted: config.cleanup.is_compacted(),
@@ -538,6 +539,7 @@ fn add_partitions(
         }
         let added = place_partitions(state, topic.replication, total - before, rule, down);
         topic.partitions.extend(added);
+        topic.grown_to.push(total);
         state.image.insert_topic(Arc::new(topic.clone()));
         state.image.version = version;
     }

@@ -13,6 +13,8 @@ use quipu_types::{PartitionIndex, QueueId};
 use crate::queues::Queues;
 
 const OLDEST_SHOWN: usize = 10;
+/// How long a loss counts as recent.
+const LOSS_RECENT: Duration = Duration::from_hours(24);
 
 /// How much a description contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +29,12 @@ pub enum Detail {
 pub struct DescribedPartition {
     pub queue: QueueId,
     pub partition: PartitionIndex,
+    /// It includes the delays as the last census has counted them.
     pub summary: Summary,
+    /// The queue has delays, and no count or an outdated one, so `summary` may lack many.
+    pub is_counting: bool,
+    /// The partition has lost records, and this node has seen a loss of the queue within a day.
+    pub is_loss_recent: bool,
     /// The backlog starts with a record of an open transaction.
     pub awaits_transaction: bool,
     /// What retention keeps because of this queue.
@@ -54,6 +61,9 @@ impl Queues {
         } else {
             activity.called_at.lock().map(|at| self.node.clock.monotonic().saturating_sub(at))
         };
+        let lost_at = *activity.lost_at.lock();
+        let is_loss_recent =
+            lost_at.is_some_and(|at| self.node.clock.monotonic() < at + LOSS_RECENT);
 
         let mut descriptions = Vec::new();
         for (partition, shard_id) in topic.placed() {
@@ -73,14 +83,30 @@ impl Queues {
 
             let end = log.high_watermark();
             // A new queue is described as it will start.
-            let summary = state.describe(id, now, end, capacity).unwrap_or_else(|| {
+            let mut summary = state.describe(id, now, end, capacity).unwrap_or_else(|| {
                 let cursor = queue.start(partition.index).clamp(log.log_start(), end);
-                Summary { cursor, backlog: end.get() - cursor.get(), ..Summary::default() }
+                Summary {
+                    cursor,
+                    floor: cursor,
+                    backlog: end.get() - cursor.get(),
+                    ..Summary::default()
+                }
             });
+
+            let awaits_transaction = summary.backlog > 0 && summary.cursor >= last_stable;
+            let queue_state = state.get(id);
+            let waiting = led.as_ref().zip(queue_state).and_then(|(led, it)| led.counted(id, it));
+            let has_delays = queue_state.is_some_and(|it| it.next_due_at().is_some());
+            summary.add_waiting(waiting.unwrap_or_default(), now);
+            let stall =
+                led.as_ref().and_then(|led| led.stalls.lock().get(&summary.cursor).copied());
+            if let Some((queue_state, since)) = queue_state.zip(stall) {
+                summary.add_unadmitted(queue_state, since, now);
+            }
 
             let mut oldest = Vec::new();
             if detail == Detail::WithOldest
-                && let Some(queue_state) = state.get(id)
+                && let Some(queue_state) = queue_state
             {
                 for entry in queue_state.entries(now).take(OLDEST_SHOWN) {
                     let mut holder = None;
@@ -93,11 +119,15 @@ impl Queues {
                 }
             }
 
+            let is_count_old = waiting.is_none_or(|it| it.is_outdated(summary.cursor, now));
+            let has_uncounted_trim = summary.floor < log.log_start();
             descriptions.push(DescribedPartition {
                 queue: id,
                 partition: partition.index,
                 summary,
-                awaits_transaction: summary.backlog > 0 && summary.cursor >= last_stable,
+                is_counting: has_delays && (is_count_old || has_uncounted_trim),
+                is_loss_recent: is_loss_recent && summary.lost > 0,
+                awaits_transaction,
                 held: handle.held().filter(|held| held.holder == id),
                 idle,
                 oldest,

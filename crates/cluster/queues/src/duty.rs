@@ -1,27 +1,31 @@
-//! Runs a task for each partition that has queues, while this node leads its shard.
+//! Runs a task for each partition that has queues or markers, while this node leads its shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use quipu_metadata::{Image, TopicRecord};
 use quipu_node::{Route, ShardDuty};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, OnExit, TaskGroup};
 use quipu_shard::Shard;
-use quipu_types::PartitionId;
+use quipu_types::{Offset, PartitionId};
 use tokio::sync::watch;
 
 use crate::led::LedPartition;
 use crate::queues::{CATCH_UP_POLL, Queues};
-use crate::{admission, metrics, sync, wait};
+use crate::{admission, census, metrics, stalls, sync, wait};
 
 /// The longest interval between checks whether a partition of the image has opened.
 const OPEN_POLL_MAX: Duration = Duration::from_millis(500);
 /// How long a partition waits for a trusted time before it is served with this node's own clock. It
 /// is long enough for two comparisons of clocks in which one node does not respond.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+type StateWatch = watch::Receiver<Arc<quipu_delivery::Queues>>;
 
 impl ShardDuty for Queues {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
@@ -62,7 +66,8 @@ impl Duty {
         loop {
             status.mark_unchanged();
             let image = Arc::clone(&images.borrow_and_update());
-            let poll = self.reconcile(&image);
+            let mut unserved = Vec::new();
+            let poll = self.reconcile(&image, &mut unserved);
             drop(image);
 
             pause = match poll {
@@ -73,6 +78,7 @@ impl Duty {
                 biased;
                 Ok(()) = status.changed() => pause = Duration::ZERO,
                 Ok(()) = images.changed() => pause = Duration::ZERO,
+                true = any_needs_task(unserved) => pause = Duration::ZERO,
                 () = tokio::time::sleep(pause), if poll.is_some() => {}
                 else => std::future::pending().await,
             }
@@ -80,7 +86,8 @@ impl Duty {
     }
 
     /// Starts and stops tasks. If a partition is not open yet, returns how soon to check again.
-    fn reconcile(&mut self, image: &Image) -> Option<Duration> {
+    /// `unserved` gets the open partitions that need no task.
+    fn reconcile(&mut self, image: &Image, unserved: &mut Vec<StateWatch>) -> Option<Duration> {
         // The tasks that are still in this map at the end are dropped, which stops them.
         let mut obsolete = std::mem::take(&mut self.running);
         if !self.shard.is_ready_leader() {
@@ -104,7 +111,8 @@ impl Duty {
                 continue;
             };
 
-            if topic.queues.is_empty() && handle.queues().borrow().ids().next().is_none() {
+            if topic.queues.is_empty() && !needs_task(&handle.queues().borrow()) {
+                unserved.push(handle.queues().clone());
                 continue;
             }
 
@@ -144,6 +152,9 @@ impl Duty {
             topic: topic.subscribe(),
             shard_entries: Arc::clone(&self.entries),
             scanned: <_>::default(),
+            turns: <_>::default(),
+            waiting: <_>::default(),
+            stalls: <_>::default(),
             holders: <_>::default(),
             commit_time: Arc::default(),
             clock_wait: Deadline::after(&self.queues.node.clock, CLOCK_TIMEOUT),
@@ -152,6 +163,21 @@ impl Duty {
         let tasks = self.tasks.child(&partition.to_string());
         Running { queues: Arc::clone(&self.queues), led, topic, tasks }
     }
+}
+
+/// Even without queues, the census must cancel the copies that follow their cancellation. A queue
+/// that is created after a trim would otherwise deliver them.
+fn needs_task(state: &quipu_delivery::Queues) -> bool {
+    state.ids().next().is_some() || state.index_from(Offset::ZERO).is_some()
+}
+
+/// Waits until one of the partitions needs a task. Returns false if all are closed.
+async fn any_needs_task(states: Vec<StateWatch>) -> bool {
+    let waits = FuturesUnordered::new();
+    for mut state in states {
+        waits.push(async move { state.wait_for(|state| needs_task(state)).await.is_ok() });
+    }
+    waits.any(std::future::ready).await
 }
 
 impl Running {
@@ -164,9 +190,11 @@ impl Running {
                 metrics::count_losses(&queues, &led),
                 wait::wake_receivers(&queues, &led),
                 sync::run(&led),
-                admission::run(&queues.reader, &led, share),
+                admission::run(&queues, &led, share),
+                census::run(&queues, &led),
+                stalls::run(&led),
             );
-            // The four loops end when the partition closes. A return would stop the node, so wait
+            // The loops end when the partition closes. A return would stop the node, so wait
             // until `reconcile` cancels this task.
             std::future::pending().await
         }

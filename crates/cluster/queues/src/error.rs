@@ -2,11 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use quipu_indexes::IndexError;
 use quipu_node::error::{RETRY_LATER, RouteError};
 use quipu_shard::ControlError;
-use quipu_types::limits::{PARTITION_QUEUE_ENTRIES_MAX, SHARD_QUEUE_ENTRIES_MAX};
+use quipu_types::health::Full;
+use quipu_types::limits::PARTITION_QUEUE_ENTRIES_MAX;
 use quipu_types::queue::{self, DUE_HEADER};
-use quipu_types::{Offset, OperationError};
+use quipu_types::{Offset, OperationError, Progress};
 
 /// A failure of an operation on the records of a queue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
@@ -17,6 +19,11 @@ pub enum QueueError {
     Rejected(#[from] queue::QueueError),
     #[error(transparent)]
     Control(#[from] ControlError),
+    #[error(transparent)]
+    Index(#[from] IndexError),
+    #[error("{0}: a cancellation is stored in the log, so add disk space and cancel again")]
+    #[op(StorageFull, effect = None, retry = RETRY_LATER, free = _0.free, required = _0.required)]
+    StorageFull(Full),
     #[error("{field} is {actual}; it must be {min} to {limit}")]
     #[op(Malformed, effect = None, field, actual, limit)]
     OutOfBounds { field: &'static str, actual: usize, min: usize, limit: usize },
@@ -44,15 +51,40 @@ pub enum QueueError {
     #[op(TooLate, effect = None, offset)]
     TooLate { offset: Offset },
     #[error(
-        "offset {offset} cannot be cancelled while queues track {PARTITION_QUEUE_ENTRIES_MAX} \
-         records of its partition or {SHARD_QUEUE_ENTRIES_MAX} of its shard: retry when some are \
-         settled"
+        "it is too late to cancel this ticket: the record may be delivered, or has been, unless it \
+         was cancelled before"
+    )]
+    #[op(TooLate, effect = None)]
+    TicketTooLate,
+    #[error("offset {offset} is behind an open transaction: retry when the transaction has ended")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_LATER, offset)]
+    Unstable { offset: Offset },
+    #[error("the records are locked for their dead letters, but one cannot be read: {reason}")]
+    #[op(Internal, effect = Unknown, retry = RETRY_LATER)]
+    LockedUnread { reason: String },
+    #[error(
+        "offset {offset} cannot be run or dead-lettered while queues track more than \
+         {PARTITION_QUEUE_ENTRIES_MAX} records of its partition: settle or drop some, and retry"
     )]
     #[op(QueueFull, effect = None, offset, limit = PARTITION_QUEUE_ENTRIES_MAX)]
     Full { offset: Offset },
     #[error("no memory for a response became free before the deadline: read the earlier responses")]
     #[op(Overloaded, effect = None, retry = RETRY_LATER)]
     NoResponseMemory,
+}
+
+impl QueueError {
+    pub(crate) fn out_of_range(offset: Offset, log: Progress) -> Self {
+        Self::OffsetOutOfRange {
+            offset,
+            log_start: log.log_start(),
+            high_watermark: log.high_watermark(),
+        }
+    }
+
+    pub(crate) fn is_indexing(&self) -> bool {
+        matches!(self, Self::Index(IndexError::Indexing { .. }))
+    }
 }
 
 pub(crate) fn check_bounds(

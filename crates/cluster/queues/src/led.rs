@@ -6,19 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_delivery::{Admission, Command, Reply, Rules};
+use quipu_delivery::{Command, Queue, Reply, Rules, Subject, Waiting};
 use quipu_metadata::TopicRecord;
 use quipu_node::Node;
 use quipu_node::error::RouteError;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::limits::SHARD_QUEUE_ENTRIES_MAX;
-use quipu_types::queue::QueueSettings;
-use quipu_types::{Offset, QueueId};
-use tokio::sync::watch;
+use quipu_types::limits::{QUEUE_DELAY_MAX, SHARD_QUEUE_ENTRIES_MAX};
+use quipu_types::queue::{QueueRecord, QueueSettings};
+use quipu_types::{Offset, Progress, QueueId, TimestampMs};
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::error::QueueError;
+
+/// The longest sleep until a record is due, because the cluster's time can jump.
+pub(crate) const SLEEP_MAX: Duration = Duration::from_secs(5);
 
 /// A commit can take this many times as long as the one before it, depending on the flushes that it
 /// queues behind.
@@ -41,9 +44,15 @@ pub(crate) struct LedPartition {
     pub(crate) topic: watch::Receiver<Arc<TopicRecord>>,
     /// The sum of the shard's [`EntryShare`]s.
     pub(crate) shard_entries: Arc<AtomicUsize>,
-    /// For each queue whose admission is waiting, the offset below which it has found nothing to
-    /// admit. Calls need not wait for the admission of records below that offset.
+    /// For each queue whose admission is waiting or slow, the offset below which it has found
+    /// nothing to admit. Calls need not wait for the admission of records below that offset.
     pub(crate) scanned: watch::Sender<BTreeMap<QueueId, Offset>>,
+    /// See [`Self::turn`].
+    pub(crate) turns: Mutex<BTreeMap<QueueId, Arc<tokio::sync::Mutex<()>>>>,
+    /// The result of the last census, by queue and its epoch.
+    pub(crate) waiting: watch::Sender<BTreeMap<(QueueId, u64), Waiting>>,
+    /// For each offset at which a cursor has stalled, the time from which its age counts.
+    pub(crate) stalls: Mutex<BTreeMap<Offset, TimestampMs>>,
     pub(crate) holders: Mutex<Holders>,
     /// The end of the wait for a trusted time. From then on the partition is served even if no
     /// other node has reported its time.
@@ -72,7 +81,33 @@ impl Drop for EntryShare {
     }
 }
 
+/// Watches the queues and the log of a partition.
+pub(crate) struct Changes {
+    state: watch::Receiver<Arc<quipu_delivery::Queues>>,
+    log: watch::Receiver<Progress>,
+}
+
+impl Changes {
+    /// Waits until either has changed. Fails if the partition is closed.
+    pub(crate) async fn next(&mut self) -> Result<(), RouteError> {
+        let changed = tokio::select! {
+            biased;
+            changed = self.state.changed() => changed,
+            changed = self.log.changed() => changed,
+        };
+        changed.map_err(|_| RouteError::NotReady)
+    }
+}
+
 impl LedPartition {
+    /// The changes from now on.
+    pub(crate) fn changes(&self) -> Changes {
+        let mut changes = Changes { state: self.handle.queues().clone(), log: self.handle.watch() };
+        changes.state.mark_unchanged();
+        changes.log.mark_unchanged();
+        changes
+    }
+
     /// The applied state. Apply waits while it is borrowed, so a second borrow can deadlock.
     pub(crate) fn state(&self) -> watch::Ref<'_, Arc<quipu_delivery::Queues>> {
         self.handle.queues().borrow()
@@ -94,8 +129,50 @@ impl LedPartition {
         self.state().get(queue).is_some_and(|it| it.ready(self.node.cluster_time(), 1) > 0)
     }
 
-    pub(crate) fn admission(&self, queue: QueueId, end: Offset) -> Option<Admission> {
-        self.state().admission(queue, self.node.cluster_time(), end, self.shard_capacity())
+    pub(crate) fn wants_admission(&self, queue: QueueId, end: Offset) -> bool {
+        self.state().wants_admission(queue, self.node.cluster_time(), end, self.shard_capacity())
+    }
+
+    pub(crate) fn postponement(&self, queue: QueueId, log: Progress) -> Option<Command> {
+        self.state().postponement(queue, self.node.cluster_time(), log, self.shard_capacity())
+    }
+
+    /// The time until the queue's next delay ends, if that is after `now`.
+    pub(crate) fn until_due(&self, queue: QueueId, now: TimestampMs) -> Option<Duration> {
+        let due = self.state().get(queue)?.next_due_at().filter(|due| *due > now)?;
+        Some(Duration::from_millis(due.get().abs_diff(now.get())).min(QUEUE_DELAY_MAX))
+    }
+
+    /// The delays of a queue. Returns `None` if no census has counted them since this node became
+    /// the leader, or since the queue was reset or purged.
+    pub(crate) fn counted(&self, id: QueueId, queue: &Queue) -> Option<Waiting> {
+        if queue.next_due_at().is_none() {
+            return Some(Waiting::default());
+        }
+        self.waiting.borrow().get(&(id, queue.epoch())).copied()
+    }
+
+    /// Admissions and revisions of a queue take turns, because each makes the others stale.
+    pub(crate) async fn turn(&self, queue: QueueId) -> OwnedMutexGuard<()> {
+        let turn = Arc::clone(self.turns.lock().entry(queue).or_default());
+        turn.lock_owned().await
+    }
+
+    pub(crate) fn report_scanned(&self, queue: QueueId, end: Option<Offset>) {
+        self.scanned.send_if_modified(|scanned| match end {
+            Some(end) => scanned.insert(queue, end) != Some(end),
+            None => scanned.remove(&queue).is_some(),
+        });
+    }
+
+    /// Drops what is kept for the queues that are not admitting, which includes deleted ones.
+    pub(crate) fn forget_idle(&self, admitting: &BTreeSet<QueueId>) {
+        self.turns.lock().retain(|_, turn| Arc::strong_count(turn) > 1);
+        self.scanned.send_if_modified(|scanned| {
+            let count_before = scanned.len();
+            scanned.retain(|queue, _| admitting.contains(queue));
+            scanned.len() < count_before
+        });
     }
 
     /// Whether `queue` may still admit records below `end`, so that a call that finds nothing ready
@@ -103,7 +180,7 @@ impl LedPartition {
     pub(crate) fn is_admitting(&self, queue: QueueId, end: Offset) -> bool {
         let is_scanned = self.scanned.borrow().get(&queue).is_some_and(|scanned| *scanned >= end);
         let is_created = self.state().get(queue).is_some();
-        !is_scanned && (!is_created || self.admission(queue, end).is_some())
+        !is_scanned && (!is_created || self.wants_admission(queue, end))
     }
 
     pub(crate) fn shard_capacity(&self) -> usize {
@@ -167,6 +244,21 @@ impl LedPartition {
         holders.prune_at =
             holders.by_lock.len() + PRUNE_LOCKS_MIN + state.entry_count() / PRUNE_ENTRIES_PER_LOCK;
     }
+}
+
+/// The part of the log that queues may read. Do not call it while the state is borrowed.
+pub(crate) fn stable_log(handle: &PartitionHandle) -> Progress {
+    let log_start = handle.progress().log_start();
+    Progress::new(log_start, handle.last_stable().max(log_start))
+}
+
+pub(crate) fn subject<'a>(name: &'a str, queue: &'a QueueRecord) -> Subject<'a> {
+    Subject { id: queue.id, name, settings: &queue.settings }
+}
+
+/// The shorter of two waits, where `None` is unlimited.
+pub(crate) fn shorter(first: Option<Duration>, second: Option<Duration>) -> Option<Duration> {
+    first.into_iter().chain(second).min()
 }
 
 /// How long a lock lasts. It starts when it is proposed, but its holder can renew it only after the

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use metrics::{Unit, describe_counter, describe_gauge};
 use quipu_delivery::Summary;
+use quipu_types::QueueId;
 
 use crate::describe::Detail;
 use crate::led::LedPartition;
@@ -27,6 +28,11 @@ const OLDEST: Metric = Metric {
     name: "quipu_queue_oldest_seconds",
     help: "Longest wait of a ready record in the partitions that this node leads, by topic and \
            queue.",
+};
+const AGE: Metric = Metric {
+    name: "quipu_queue_unsettled_age_seconds",
+    help: "Age of the oldest unsettled record that is due, in the partitions that this node leads, \
+           by topic and queue.",
 };
 const FULL: Metric = Metric {
     name: "quipu_queue_full",
@@ -58,6 +64,7 @@ const URGENT: Metric = Metric {
 pub fn describe() {
     describe_gauge!(RECORDS.name, Unit::Count, RECORDS.help);
     describe_gauge!(OLDEST.name, Unit::Seconds, OLDEST.help);
+    describe_gauge!(AGE.name, Unit::Seconds, AGE.help);
     describe_gauge!(FULL.name, Unit::Count, FULL.help);
     describe_gauge!(UNSTORED.name, Unit::Count, UNSTORED.help);
     describe_counter!(LOST.name, Unit::Count, LOST.help);
@@ -102,6 +109,8 @@ impl Queues {
                     add(RECORDS, &format!("{labels},state=\"{state}\""), records);
                 }
                 add(OLDEST, &labels, oldest_ms as f64 / 1e3);
+                let age_ms = summaries().map(|it| it.unsettled_age_ms).max().unwrap_or(0);
+                add(AGE, &labels, age_ms as f64 / 1e3);
                 add(FULL, &labels, sum(|it| it.is_full.into()));
                 add(UNSTORED, &labels, sum(|it| it.unstored));
                 add(LOST, &labels, self.activity(queue.id).lost.load(Ordering::Relaxed) as f64);
@@ -117,31 +126,32 @@ impl Queues {
     }
 }
 
+fn lost_totals(state: &quipu_delivery::Queues) -> impl Iterator<Item = (QueueId, u64)> {
+    state.ids().filter_map(move |id| Some((id, state.get(id)?.lost())))
+}
+
 /// Counts and logs the records that a trim deletes before a queue has settled them. The metric
 /// counts only what this leader sees. If it exported the replicated total, a new leader's series
 /// would jump to that total, which would look like a new loss.
 pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
-    let totals = || -> BTreeMap<_, _> {
-        let state = led.state();
-        state.ids().filter_map(|id| Some((id, state.get(id)?.lost()))).collect()
-    };
+    let mut state = led.handle.queues().clone();
+    let mut totals_before: BTreeMap<_, _> = lost_totals(&led.state()).collect();
 
-    let mut progress = led.handle.watch();
-    let mut start = led.handle.progress().log_start();
-    let mut totals_before = totals();
-
-    while progress.wait_for(|log| log.log_start() > start).await.is_ok() {
-        start = led.handle.progress().log_start();
-        let totals_after = totals();
+    // A census or a sweep can find a loss long after the trim.
+    while state.changed().await.is_ok() {
+        if lost_totals(&led.state()).all(|(id, lost)| totals_before.get(&id) == Some(&lost)) {
+            continue;
+        }
+        let start = led.handle.progress().log_start();
+        let totals_after: BTreeMap<_, _> = lost_totals(&led.state()).collect();
         let topic = led.topic.borrow();
         for (name, queue) in &topic.queues {
             let lost_before = totals_before.get(&queue.id).copied().unwrap_or(0);
             let lost_after = totals_after.get(&queue.id).copied().unwrap_or(0);
             if lost_after > lost_before {
-                queues
-                    .activity(queue.id)
-                    .lost
-                    .fetch_add(lost_after - lost_before, Ordering::Relaxed);
+                let activity = queues.activity(queue.id);
+                *activity.lost_at.lock() = Some(queues.node.clock.monotonic());
+                activity.lost.fetch_add(lost_after - lost_before, Ordering::Relaxed);
                 tracing::warn!(
                     topic = %topic.name, partition = %led.handle.id().index, queue = name,
                     records = lost_after - lost_before, log_start = %start,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use quipu_indexes::Indexes;
 use quipu_node::error::RouteError;
 use quipu_node::{Known, Node};
 use quipu_runtime::Deadline;
@@ -23,7 +24,7 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a waiting call checks whether the queue or the leader has caught up.
 pub(crate) const CATCH_UP_POLL: Duration = Duration::from_millis(5);
 
-/// Identifies a queue. The reference becomes invalid when the queue is reset or deleted.
+/// Identifies a queue. The reference becomes invalid when the queue is deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueRef {
     pub topic: TopicId,
@@ -35,7 +36,8 @@ pub struct QueueRef {
 /// that shard as a [`quipu_node::ShardDuty`].
 pub struct Queues {
     pub(crate) node: Arc<Node>,
-    pub(crate) reader: Reader,
+    pub(crate) indexes: Arc<Indexes>,
+    pub(crate) reader: Arc<Reader>,
     pub(crate) led: RwLock<BTreeMap<PartitionId, Arc<LedPartition>>>,
     activities: Arc<Activities>,
 }
@@ -51,6 +53,8 @@ pub(crate) struct Activity {
     /// When a receiver last waited or received, on the monotonic clock.
     pub(crate) called_at: Mutex<Option<Duration>>,
     pub(crate) lost: AtomicU64,
+    /// When `lost` last rose, on the monotonic clock.
+    pub(crate) lost_at: Mutex<Option<Duration>>,
 }
 
 impl Drop for Activity {
@@ -65,10 +69,11 @@ impl Drop for Activity {
 
 impl Queues {
     #[must_use]
-    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+    pub fn new(node: &Arc<Node>, indexes: &Arc<Indexes>) -> Arc<Self> {
         let node = Arc::clone(node);
-        let reader = Reader::new(node.clock.clone());
-        Arc::new(Self { node, reader, led: RwLock::default(), activities: Arc::default() })
+        let indexes = Arc::clone(indexes);
+        let reader = Arc::new(Reader::new(node.clock.clone()));
+        Arc::new(Self { node, indexes, reader, led: RwLock::default(), activities: Arc::default() })
     }
 
     /// Sets the callback that requests the repair of a corrupt offset. Only the first call has an
@@ -99,6 +104,7 @@ impl Queues {
             waiters: AtomicUsize::default(),
             called_at: Mutex::default(),
             lost: AtomicU64::default(),
+            lost_at: Mutex::default(),
         });
         all.insert(id, Arc::downgrade(&activity));
         activity
@@ -117,7 +123,7 @@ impl Queues {
         find(&self.confirmed_metadata(deadline).await?)
     }
 
-    pub(crate) async fn confirmed_metadata(&self, deadline: Deadline) -> Result<Known, RouteError> {
+    async fn confirmed_metadata(&self, deadline: Deadline) -> Result<Known, RouteError> {
         if !self.node.confirm_image_unpaced(deadline).await {
             return Err(RouteError::MetadataUnavailable);
         }

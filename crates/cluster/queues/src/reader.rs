@@ -17,7 +17,9 @@ use tokio::sync::Semaphore;
 
 use crate::error::QueueError;
 
-const CACHE_BYTES_MAX: usize = 64 << 20;
+/// The sizes of the two parts of the cache; see [`Reuse`].
+const LIKELY_BYTES_MAX: usize = 64 << 20;
+const UNLIKELY_BYTES_MAX: usize = 16 << 20;
 /// Estimated memory of a cached batch in addition to its own size, for the cache's structures and
 /// the allocator.
 const CACHE_OVERHEAD_BYTES: usize = 256;
@@ -30,6 +32,14 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(5);
 
 /// With this limit, a read returns only the batch that contains the offset.
 pub(crate) const NO_READ_AHEAD: usize = 0;
+
+/// Whether a batch will soon be read again. Each kind evicts only its own kind from the cache, so a
+/// long scan does not evict the batches that are about to be delivered.
+#[derive(Clone, Copy)]
+pub(crate) enum Reuse {
+    Likely,
+    Unlikely,
+}
 
 type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
 
@@ -76,12 +86,13 @@ impl Reader {
     }
 
     /// The batch that covers `offset`. A read from the disk also caches about `ahead_bytes` of
-    /// later batches. Do not hold the result across an await, or its memory has no bound.
+    /// later batches. Do not hold the result during a long wait, or its memory has no bound.
     pub(crate) async fn batch(
         &self,
         handle: &PartitionHandle,
         offset: Offset,
         ahead_bytes: usize,
+        reuse: Reuse,
     ) -> Result<Arc<IndexedRecords>, QueueError> {
         let partition = handle.id();
         if let Some(batch) = self.cached(partition, offset) {
@@ -91,7 +102,7 @@ impl Reader {
         // After an error, the read from the disk below reports the cause.
         let tail = handle.read_in_memory(offset, NO_READ_AHEAD).ok().flatten().unwrap_or_default();
         if let Some(batch) = tail.first().and_then(|stored| decode(stored, INLINE_BYTES_MAX)) {
-            return Ok(self.cache.lock().insert(partition, batch));
+            return Ok(self.cache.lock().insert(partition, batch, reuse));
         }
         drop(tail);
 
@@ -111,7 +122,7 @@ impl Reader {
         let mut cache = self.cache.lock();
         let mut first = None;
         for batch in batches {
-            let cached = cache.insert(partition, batch);
+            let cached = cache.insert(partition, batch, reuse);
             first.get_or_insert(cached);
         }
         if let Some(first) = first {
@@ -200,6 +211,12 @@ fn decode_run(stored: &[Bytes], bytes_max: usize) -> Vec<IndexedRecords> {
 #[derive(Default)]
 struct Cache {
     batches: BTreeMap<(PartitionId, Offset), Arc<IndexedRecords>>,
+    likely: CachePart,
+    unlikely: CachePart,
+}
+
+#[derive(Default)]
+struct CachePart {
     /// The key and the size in bytes of each batch, oldest first.
     order: VecDeque<((PartitionId, Offset), usize)>,
     bytes: usize,
@@ -212,20 +229,29 @@ impl Cache {
         if offset < batch.offsets().end { Some(Arc::clone(batch)) } else { None }
     }
 
-    fn insert(&mut self, partition: PartitionId, batch: IndexedRecords) -> Arc<IndexedRecords> {
+    fn insert(
+        &mut self,
+        partition: PartitionId,
+        batch: IndexedRecords,
+        reuse: Reuse,
+    ) -> Arc<IndexedRecords> {
+        let (part, bytes_max) = match reuse {
+            Reuse::Likely => (&mut self.likely, LIKELY_BYTES_MAX),
+            Reuse::Unlikely => (&mut self.unlikely, UNLIKELY_BYTES_MAX),
+        };
         let key = (partition, batch.offsets().start);
         let bytes = batch.size_bytes() + CACHE_OVERHEAD_BYTES;
         let batch = Arc::new(batch);
         let replaced = self.batches.insert(key, Arc::clone(&batch));
         if replaced.is_none() {
-            self.bytes += bytes;
-            while self.bytes > CACHE_BYTES_MAX
-                && let Some((oldest, freed_bytes)) = self.order.pop_front()
+            part.bytes += bytes;
+            while part.bytes > bytes_max
+                && let Some((oldest, freed_bytes)) = part.order.pop_front()
             {
                 self.batches.remove(&oldest);
-                self.bytes -= freed_bytes;
+                part.bytes -= freed_bytes;
             }
-            self.order.push_back((key, bytes));
+            part.order.push_back((key, bytes));
         }
         batch
     }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
 use crate::queues::{QueueRef, Queues};
-use crate::reader::NO_READ_AHEAD;
+use crate::reader::{NO_READ_AHEAD, Reuse};
 
 /// How long a call that finds nothing ready waits for an admission in progress.
 const ADMISSION_TIMEOUT: Duration = Duration::from_millis(250);
@@ -191,12 +191,16 @@ impl Queues {
         let partition = locks.led.handle.id();
         let mut read_deadline = None::<Deadline>;
         let mut first_error = None;
+        // No await follows the first of these, so they need not be in `locks`.
+        let mut skipped = Vec::new();
 
         while let Some(offset) = locks.unread.front().map(|it| it.offset) {
             let batch = match self.reader.cached(partition, offset) {
                 Some(batch) => Ok(batch),
                 None if read_deadline.is_some_and(|read_deadline| read_deadline.is_past(clock)) => {
-                    break;
+                    // Later records may be cached, and must not wait for scattered old ones.
+                    skipped.extend(locks.unread.pop_front());
+                    continue;
                 }
                 None => {
                     read_deadline.get_or_insert_with(|| Deadline::after(clock, READ_TIME_MAX));
@@ -205,7 +209,9 @@ impl Queues {
                         .get(1)
                         .is_some_and(|next| next.offset <= offset.plus(NEAR_OFFSETS));
                     let ahead_bytes = if is_next_near { AHEAD_BYTES } else { NO_READ_AHEAD };
-                    self.reader.batch(&locks.led.handle, offset, ahead_bytes).await
+                    let is_scattered = !is_next_near && locks.unread.len() > 1;
+                    let reuse = if is_scattered { Reuse::Unlikely } else { Reuse::Likely };
+                    self.reader.batch(&locks.led.handle, offset, ahead_bytes, reuse).await
                 }
             };
 
@@ -222,8 +228,7 @@ impl Queues {
             }
         }
 
-        locks.settle(&locks.unread, Verdict::Defer, None);
-        locks.unread.clear();
+        locks.settle(&skipped, Verdict::Defer, None);
         let records = std::mem::take(&mut locks.read);
         if records.is_empty()
             && let Some(error) = first_error

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::select_all;
-use quipu_delivery::Queue;
+use quipu_delivery::{Queue, Subject};
 use quipu_node::Known;
 use quipu_node::error::RouteError;
 use quipu_runtime::{Clock, Deadline};
@@ -15,14 +15,17 @@ use quipu_types::queue::Handling;
 use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TimestampMs, TopicId};
 
 use crate::error::{QueueError, check_bounds};
-use crate::led::LedPartition;
+use crate::led::{LedPartition, SLEEP_MAX, shorter, stable_log, subject};
 use crate::queues::{Activity, CATCH_UP_POLL, CATCH_UP_TIMEOUT, QueueRef, Queues};
+use crate::runner::Runner;
 
 /// How long records may stay ready before all waiting receivers are woken. At first only one
 /// receiver per record is woken, and that receiver may never request the record.
 const WAKE_ALL_AFTER: Duration = Duration::from_millis(100);
-/// The longest sleep until a record is due, because the cluster's time can jump.
-const SLEEP_MAX: Duration = Duration::from_secs(5);
+/// The shortest time between two reads for a call that waits for a record without an entry.
+const INQUIRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The time that even the shortest wait has for one such read.
+const INQUIRY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Counts as a waiting receiver until it is dropped.
 struct Waiter<'a> {
@@ -50,7 +53,7 @@ impl Queues {
     /// records that were published before it, unless their admission is slow.
     ///
     /// # Errors
-    /// [`QueueError`], also when a queue is reset or deleted during the wait.
+    /// [`QueueError`], also when a queue is deleted during the wait.
     pub async fn wait(
         &self,
         queues: &[QueueRef],
@@ -163,30 +166,73 @@ impl Queues {
         let clock = &self.node.clock;
         let deadline = self.deadline_after(wait)?;
         loop {
-            let (led, _) =
+            let (led, record) =
                 self.route(queue, partition, Deadline::after(clock, CATCH_UP_TIMEOUT)).await?;
 
-            let mut state = led.handle.queues().clone();
             let mut topic = led.topic.clone();
-            let handling =
-                |state: &quipu_delivery::Queues| Some(state.get(queue.id)?.handling(offset));
-            let settled = async {
-                let state =
-                    state.wait_for(|state| handling(state) != Some(Handling::Pending)).await;
-                state.map(|state| handling(&state))
-            };
-
+            let settled =
+                Box::pin(self.watch_record(&led, subject(&queue.name, &record), offset, deadline));
             tokio::select! {
                 biased;
                 result = settled => {
-                    if let Some(handling) = result.map_err(|_| RouteError::NotReady)? {
+                    if let Some(handling) = result? {
                         return Ok(handling);
                     }
                 }
                 // The channel closes when this node no longer leads the partition.
                 () = async { while topic.changed().await.is_ok() {} } => {}
-                () = tokio::time::sleep(deadline.remaining(clock)) => return Ok(Handling::Pending),
             }
+        }
+    }
+
+    /// Returns `None` if the partition no longer has the queue.
+    async fn watch_record(
+        &self,
+        led: &LedPartition,
+        queue: Subject<'_>,
+        offset: Offset,
+        deadline: Deadline,
+    ) -> Result<Option<Handling>, QueueError> {
+        let clock = &self.node.clock;
+        let mut changes = led.changes();
+        loop {
+            if led.state().get(queue.id).is_none() {
+                return Ok(None);
+            }
+            let known = led.state().handling(queue.id, offset);
+            let handling = match known {
+                Some(handling) => handling,
+                None => self.inquire(led, queue, offset, deadline).await?,
+            };
+            if handling != Handling::Pending || deadline.is_past(clock) {
+                return Ok(Some(handling));
+            }
+
+            if known.is_none() {
+                tokio::time::sleep(INQUIRY_INTERVAL.min(deadline.remaining(clock))).await;
+            }
+            let Ok(changed) = deadline.timeout(clock, changes.next()).await else {
+                return Ok(Some(Handling::Pending));
+            };
+            changed?;
+        }
+    }
+
+    /// Places a record that has no entry. It counts as pending while the index is behind.
+    async fn inquire(
+        &self,
+        led: &LedPartition,
+        queue: Subject<'_>,
+        offset: Offset,
+        deadline: Deadline,
+    ) -> Result<Handling, QueueError> {
+        let log = stable_log(&led.handle);
+        let inquiry = led.state().inquiry(queue, log, offset);
+        let runner = Runner::new(self, &led.handle, inquiry.ok_or(RouteError::NotReady)?);
+        let wait = deadline.remaining(&self.node.clock).max(INQUIRY_TIMEOUT);
+        match tokio::time::timeout(wait, Box::pin(runner.finish())).await {
+            Ok(inquiry) => Ok(inquiry?.handling()),
+            Err(_elapsed) => Ok(Handling::Pending),
         }
     }
 
@@ -229,11 +275,6 @@ impl QueueWaker {
         let until_wake_all = self.wake_all_at.map(|at| at.remaining(clock));
         shorter(until_due, until_wake_all)
     }
-}
-
-/// The shorter of two waits, where `None` is unlimited.
-fn shorter(first: Option<Duration>, second: Option<Duration>) -> Option<Duration> {
-    first.into_iter().chain(second).min()
 }
 
 /// Wakes one waiting receiver for each ready record, when the state changes or a record is due.

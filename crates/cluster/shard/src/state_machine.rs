@@ -312,7 +312,16 @@ impl ShardStateMachine {
                 let Some(hosted) = self.served_partition_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
-                let reply = hosted.partition.apply_to_queues(command);
+
+                let epoch = leader_epoch(hosted.epoch_base, id.term);
+                let reply = hosted
+                    .partition
+                    .apply_to_queues(epoch, command)
+                    .map_err(|error| failed("append a marker to", partition, error))?;
+
+                if command.may_append() {
+                    self.touched.insert(*partition);
+                }
                 Ok(Outcome::Queue(reply.encode().into()))
             }
             Command::Transaction { partition, command } => {

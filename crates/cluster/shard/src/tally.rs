@@ -79,9 +79,14 @@ impl Tally {
                         state.follow_participant(command);
                     }
                 }
+                Command::Queue { partition, command } => {
+                    if let Some(state) = self.served_state_mut(partition) {
+                        state.follow_queues(&command);
+                    }
+                }
                 Command::Control(control) => self.follow_control(&control),
                 // These commands change no end offset that readers see.
-                Command::Import { .. } | Command::Group(_) | Command::Queue { .. } => {}
+                Command::Import { .. } | Command::Group(_) => {}
             }
         }
         Ok(())
@@ -140,10 +145,20 @@ impl Tally {
                     hosted.state = state;
                 }
             }
-            PartitionControl::Cut { .. }
-            | PartitionControl::TakeOver { .. }
-            | PartitionControl::Trim { .. }
-            | PartitionControl::TrimUnlessHeld { .. } => {}
+            // A trim changes the queues, and thus whether their later commands append markers.
+            PartitionControl::Trim { partition, to } => {
+                if let Some(state) = self.served_state_mut(partition) {
+                    state.follow_trim(to);
+                }
+            }
+            PartitionControl::TrimUnlessHeld { partition, to, ref declared } => {
+                if let Some(state) = self.served_state_mut(partition)
+                    && state.floor(declared).is_none_or(|floor| to <= floor.offset)
+                {
+                    state.follow_trim(to);
+                }
+            }
+            PartitionControl::Cut { .. } | PartitionControl::TakeOver { .. } => {}
         }
     }
 

@@ -1,170 +1,316 @@
-//! Decides which records of the log get an entry, and when. The proposer runs this, not apply.
+//! Decides which records get an entry, and when. The proposer runs this, not apply.
+//!
+//! Three sources run in turn: the due cursor, the sweep of parked keys, and the cursor. The cursor
+//! is last, so that it sees what the others have admitted.
 
-use quipu_types::dead_letters::REDRIVE_GROUP;
-use quipu_types::limits::{
-    PARTITION_QUEUE_ENTRIES_MAX, QUEUE_CALL_ITEMS_MAX, QUEUE_ENTRIES_RESERVED,
-};
-use quipu_types::queue::{DUE_HEADER, Order, QueueId, QueueSettings, TYPE_HEADER};
-use quipu_types::record::Record;
-use quipu_types::{Offset, TimestampMs};
+mod due;
+mod sweep;
 
-use crate::command::{Admitted, Command, NO_KEY};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quipu_types::queue::QueueId;
+use quipu_types::{Offset, Progress, TimestampMs};
+
+use self::due::DueScan;
+use self::sweep::Sweep;
+use crate::command::{Admit, Admitted, Command, NO_KEY, Source};
+use crate::entries::count_of;
+use crate::index::Index;
+use crate::job::{Job, Log, Meter, Need, Slot};
+use crate::place::{Place, Placer};
 use crate::queue::Queue;
 use crate::queues::Queues;
+use crate::record::Subject;
+use crate::waiting::{Delays, DueKey, Parked};
 
-/// Number of blocked entries in a partition at which the queues that have them stop admitting.
-/// Otherwise the backlog of one key would use the entries that other queues need for their delays.
-const BLOCKED_MAX: usize = PARTITION_QUEUE_ENTRIES_MAX / 2;
-/// The bytes that each header counts toward a record's size, in addition to its name and value.
-/// Even an empty header takes space in a response.
-const HEADER_OVERHEAD_BYTES: usize = 8;
-
-/// Whether the queue `name` delivers a record: it has one of the queue's types, and was not redriven
-/// for another name.
-#[must_use]
-pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
-    settings.delivers(header_text(record, TYPE_HEADER).map(str::as_bytes))
-        && header_text(record, REDRIVE_GROUP).is_none_or(|target| target == name)
-}
-
-/// The due time of a record, rounded up. A header that is not a number is ignored.
-#[must_use]
-pub fn due(record: &Record) -> Option<TimestampMs> {
-    quipu_types::queue::parse_due(record.header(DUE_HEADER)??)
-}
-
-fn header_text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {
-    str::from_utf8(record.header(header)??).ok()
-}
-
-/// Builds a [`Command::Admit`] from the records that follow a queue's cursor.
+/// Builds a [`Command::Admit`].
 #[derive(Debug)]
 pub struct Admission {
-    queue: QueueId,
-    now: TimestampMs,
-    from: Offset,
-    next: Offset,
+    draft: Box<Draft>,
+    /// The sources that have work and have not ended.
+    sources: VecDeque<Source>,
+    due: DueScan,
+    sweep: Sweep,
     end: Offset,
+    /// The capacity that is kept for the sources after the current one.
+    later_capacity: usize,
+}
+
+/// The command so far, and the queue as that command would leave it.
+#[derive(Debug)]
+struct Draft {
+    admit: Admit,
+    /// Its cursor stays where the admission has started.
+    placer: Placer,
+    key_counts: BTreeMap<u32, usize>,
+    changed_keys: BTreeSet<u32>,
+    /// The size of `changed_keys` at which the current source changes no further key.
+    changed_keys_max: usize,
+    changed_keys_per_source: usize,
+    key_limit: usize,
+    /// The entries and parked keys that the current source may still add.
     capacity: usize,
-    entries: Vec<Admitted>,
+    meter: Meter,
 }
 
 impl Queues {
-    /// Starts admitting records to the queue `id`. `shard_capacity` is the number of entries that
-    /// the shard may still add.
-    ///
-    /// Returns `None` if there is nothing to do: the queue does not exist, has reached
-    /// `high_watermark`, may add no entries, or already has enough ready records for the largest
-    /// `Receive`.
+    /// Whether a queue may have records below `end` to admit, can add entries, and has too few ready
+    /// records for the largest `Receive`. `shard_capacity` is the number of entries that the shard
+    /// may still add.
     #[must_use]
-    pub fn admission(
+    pub fn wants_admission(
         &self,
         id: QueueId,
         now: TimestampMs,
-        high_watermark: Offset,
+        end: Offset,
+        shard_capacity: usize,
+    ) -> bool {
+        self.get(id).is_some_and(|queue| !self.sources(queue, now, end, shard_capacity).is_empty())
+    }
+
+    fn sources(
+        &self,
+        queue: &Queue,
+        now: TimestampMs,
+        end: Offset,
+        shard_capacity: usize,
+    ) -> VecDeque<Source> {
+        let has_capacity = || self.capacity(queue, shard_capacity) > 0;
+        let has_half_empty_key = queue.entries.has_parked_with(self.key_limit(queue) / 2);
+
+        let mut sources = VecDeque::new();
+        if queue.position.has_due(now) && has_capacity() {
+            sources.push_back(Source::Due);
+        }
+        if queue.entries.has_parked_with(0) || (has_half_empty_key && has_capacity()) {
+            sources.push_back(Source::Sweep);
+        }
+        if queue.cursor() < end && has_capacity() {
+            sources.push_back(Source::Cursor);
+        }
+
+        if !sources.is_empty() && queue.ready(now, self.bounds.admitted) == self.bounds.admitted {
+            sources.clear();
+        }
+        sources
+    }
+
+    /// Starts an admission, if the queue [wants one](Self::wants_admission). `log` ends at the last
+    /// stable offset.
+    #[must_use]
+    pub fn admission(
+        &self,
+        subject: Subject<'_>,
+        now: TimestampMs,
+        log: Progress,
         shard_capacity: usize,
     ) -> Option<Admission> {
-        let queue = self.get(id).filter(|queue| queue.cursor() < high_watermark)?;
-        let capacity = self.admissible_entries(queue, shard_capacity).min(QUEUE_CALL_ITEMS_MAX);
-        if capacity == 0 || queue.ready(now, QUEUE_CALL_ITEMS_MAX) == QUEUE_CALL_ITEMS_MAX {
+        let queue = self.get(subject.id)?;
+        let end = log.high_watermark();
+        let sources = self.sources(queue, now, end, shard_capacity);
+        if sources.is_empty() {
             return None;
         }
 
-        Some(Admission {
-            queue: id,
-            now,
-            from: queue.cursor(),
-            next: queue.cursor(),
-            end: high_watermark,
-            capacity,
-            entries: Vec::new(),
-        })
+        let draft = Box::new(Draft {
+            admit: Admit {
+                queue: subject.id,
+                version: queue.version(),
+                now,
+                to: queue.cursor(),
+                ..Admit::default()
+            },
+            placer: self.placer(subject, queue, queue.position.markers_end, log),
+            key_counts: queue.entries.key_counts().clone(),
+            changed_keys: BTreeSet::new(),
+            changed_keys_max: 0,
+            changed_keys_per_source: self.bounds.changed_keys,
+            key_limit: self.key_limit(queue),
+            capacity: 0,
+            meter: Meter::default(),
+        });
+        let mut admission = Admission {
+            due: DueScan::new(&draft.placer),
+            sweep: Sweep::default(),
+            draft,
+            sources,
+            end,
+            later_capacity: self.capacity(queue, shard_capacity).min(self.bounds.admitted),
+        };
+        admission.start_source();
+        Some(admission)
     }
+}
 
-    /// How many entries an admission may add to a queue.
-    pub(crate) fn admissible_entries(&self, queue: &Queue, shard_capacity: usize) -> usize {
-        let blocked_count = |queue: &Queue| queue.entries.blocked_count();
-        let is_stopped = blocked_count(queue) >= QUEUE_ENTRIES_RESERVED
-            && self.by_id.values().map(blocked_count).sum::<usize>() >= BLOCKED_MAX;
-        if is_stopped { 0 } else { self.capacity(queue, shard_capacity) }
+impl Job for Admission {
+    fn run(&mut self, log: Log<'_>, index: Option<&dyn Index>) -> Result<(), Need> {
+        while let Some(&source) = self.sources.front() {
+            match source {
+                Source::Due => self.due.run(&mut self.draft, index)?,
+                Source::Sweep => self.sweep.run(&mut self.draft, log, index)?,
+                Source::Cursor => self.draft.advance_cursor(self.end, log, index)?,
+            }
+            self.end_source();
+        }
+        Ok(())
     }
 }
 
 impl Admission {
-    /// The record to push next.
-    #[must_use]
-    pub fn next_offset(&self) -> Offset {
-        self.next
+    /// Gives the next source an equal share of the capacity that is left.
+    fn start_source(&mut self) {
+        let Some(&source) = self.sources.front() else { return };
+        let draft = &mut *self.draft;
+        let capacity = draft.capacity + self.later_capacity;
+        let source_count = self.sources.len();
+        // The rounding varies, so that each source has its turns at a single free entry.
+        draft.capacity = (capacity + draft.draw() % source_count) / source_count;
+        self.later_capacity = capacity - draft.capacity;
+
+        draft.changed_keys_max = draft.changed_keys.len() + draft.changed_keys_per_source;
+        if source == Source::Sweep {
+            self.sweep = Sweep::new(draft);
+        }
     }
 
-    /// Whether further records are ignored.
+    /// Ends the current source, and keeps its progress. Call it when the source has had its time,
+    /// or cannot get what it needs.
+    pub fn end_source(&mut self) {
+        if self.sources.pop_front() == Some(Source::Sweep) {
+            self.sweep.stop(&mut self.draft);
+        }
+        self.start_source();
+    }
+
+    /// Whether the due cursor and the sweep have ended.
     #[must_use]
-    pub fn is_complete(&self) -> bool {
-        self.next >= self.end || self.entries.len() >= self.capacity
+    pub fn is_at_cursor(&self) -> bool {
+        self.sources.iter().all(|source| *source == Source::Cursor)
+    }
+
+    /// The record that the cursor reads next.
+    #[must_use]
+    pub fn next_offset(&self) -> Offset {
+        self.draft.admit.to
     }
 
     #[must_use]
     pub fn entry_count(&self) -> usize {
-        self.entries.len()
+        self.draft.admit.entries.len()
     }
 
-    /// Admits or skips a record for the queue `name`. Records below [`Self::next_offset`] are
-    /// ignored, so the caller can push whole batches.
-    pub fn push(&mut self, offset: Offset, record: &Record, name: &str, settings: &QueueSettings) {
-        let has_advanced = self.skip(offset);
-        if !has_advanced || !delivers(record, name, settings) {
-            return;
-        }
-
-        let delayed_until = due(record).filter(|due| *due > self.now);
-        let is_ordered = settings.order == Order::Key && delayed_until.is_none();
-        let key = if is_ordered { record.key.as_ref() } else { None };
-        self.entries.push(Admitted {
-            offset,
-            visible_at: delayed_until.unwrap_or(self.now),
-            key_hash: key.map_or(NO_KEY, |key| crc32c::crc32c(key).max(NO_KEY + 1)),
-            bytes: size(record),
-        });
-    }
-
-    /// Admits a record whose type, key and due time are unknown.
-    pub fn push_undecodable(&mut self, offset: Offset) {
-        let has_advanced = self.skip(offset);
-        if has_advanced {
-            self.entries.push(Admitted {
-                offset,
-                visible_at: self.now,
-                key_hash: NO_KEY,
-                bytes: 0,
-            });
-        }
-    }
-
-    /// Moves past `offset` without admitting a record, as for a gap in the log. Returns false if the
-    /// offset is ignored.
-    pub fn skip(&mut self, offset: Offset) -> bool {
-        let is_wanted = offset >= self.next && !self.is_complete();
-        if is_wanted {
-            self.next = offset.plus(1);
-        }
-        is_wanted
-    }
-
+    /// Whether the command would do more than move the cursor past records that the queue skips.
     #[must_use]
-    pub fn into_command(self) -> Command {
-        Command::Admit { queue: self.queue, from: self.from, to: self.next, entries: self.entries }
+    pub fn is_urgent(&self) -> bool {
+        let admit = &self.draft.admit;
+        !admit.entries.is_empty()
+            || admit.due.is_some()
+            || admit.passed.is_some()
+            || !self.draft.changed_keys.is_empty()
+            || self.draft.placer.position.is_fenced(admit.now)
+    }
+
+    /// Lets the cursor continue up to a later end of the log.
+    pub fn extend(&mut self, now: TimestampMs, end: Offset) {
+        self.draft.admit.now = now;
+        self.end = end;
+        if self.sources.is_empty() {
+            self.sources.push_back(Source::Cursor);
+        }
+    }
+
+    /// Returns `None` if no source has made progress.
+    #[must_use]
+    pub fn into_command(mut self) -> Option<Command> {
+        self.sweep.stop(&mut self.draft);
+        if !self.is_urgent() && self.next_offset() == self.draft.placer.position.cursor {
+            return None;
+        }
+
+        let Draft { mut admit, placer, changed_keys, .. } = *self.draft;
+        for key_hash in changed_keys {
+            admit.parked.push((key_hash, placer.parked.get(&key_hash).copied()));
+        }
+        Some(Command::Admit(Box::new(admit)))
     }
 }
 
-/// The size with which a record counts in a `Receive`.
-#[must_use]
-pub fn size(record: &Record) -> u32 {
-    let key_bytes = record.key.as_ref().map_or(0, |key| key.len());
-    let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
-    let mut header_bytes = 0;
-    for header in &record.headers {
-        header_bytes += HEADER_OVERHEAD_BYTES + header.key().len();
-        header_bytes += header.value().map_or(0, |value| value.len());
+impl Draft {
+    /// A number that varies between admissions without a pattern.
+    fn draw(&self) -> usize {
+        crc32c::crc32c(&self.admit.version.to_be_bytes()) as usize
     }
-    u32::try_from(key_bytes + value_bytes + header_bytes).unwrap_or(u32::MAX)
+
+    fn entries_of(&self, key_hash: u32) -> usize {
+        count_of(&self.key_counts, key_hash)
+    }
+
+    fn can_change_keys(&self) -> bool {
+        self.changed_keys.len() < self.changed_keys_max
+    }
+
+    fn push(&mut self, record: Admitted) {
+        self.capacity = self.capacity.saturating_sub(1);
+        if record.key_hash != NO_KEY {
+            *self.key_counts.entry(record.key_hash).or_default() += 1;
+        }
+        // The due time is the later one only if the time has gone back.
+        let visible_at = record.visible_at.max(self.admit.now);
+        self.admit.entries.push(Admitted { visible_at, ..record });
+    }
+
+    fn advance_cursor(
+        &mut self,
+        end: Offset,
+        log: Log<'_>,
+        index: Option<&dyn Index>,
+    ) -> Result<(), Need> {
+        while self.admit.to < end && self.capacity > 0 && self.can_change_keys() {
+            let offset = self.admit.to;
+            let slot = self.meter.read(log, offset)?;
+            self.pass(index, offset, &slot)?;
+            self.admit.to = slot.end(offset).min(end);
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, index: Option<&dyn Index>, offset: Offset, slot: &Slot) -> Result<(), Need> {
+        let place = self.placer.place(index, offset, slot)?;
+        match place {
+            Place::Ahead(record) => self.push_or_park(record),
+            Place::Delayed(record) if quipu_failpoint::is_planted("plant.queues.due-early") => {
+                self.push(Admitted { visible_at: self.admit.now, ..record });
+            }
+            Place::Delayed(record) | Place::Postponed(record, _) => {
+                let key = DueKey { time: record.visible_at, offset };
+                if key >= self.placer.position.due_cursor {
+                    Delays::of(key).add_to(&mut self.admit.passed);
+                } else if matches!(place, Place::Postponed(..))
+                    || !self.placer.is_cancelled(index, offset, slot)?
+                {
+                    self.push(record);
+                }
+            }
+            Place::Parked(_) | Place::Withdrawn | Place::Taken(_) | Place::Settled => {}
+        }
+        Ok(())
+    }
+
+    fn push_or_park(&mut self, record: Admitted) {
+        let Admitted { offset, key_hash, .. } = record;
+        if let Some(parked) = self.placer.parked.get_mut(&key_hash) {
+            // After a reset, the cursor passes records that are parked already.
+            if offset >= parked.end {
+                parked.end = offset.plus(1);
+                parked.count += 1;
+                self.changed_keys.insert(key_hash);
+            }
+        } else if self.entries_of(key_hash) >= self.key_limit {
+            self.placer.parked.insert(key_hash, Parked::of(offset));
+            self.changed_keys.insert(key_hash);
+            self.capacity -= 1;
+        } else {
+            self.push(record);
+        }
+    }
 }

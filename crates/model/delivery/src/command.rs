@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
-use quipu_types::queue::{QueueId, QueueSettings, SettleOutcome, Verdict};
+use quipu_types::queue::{
+    QueueId, QueueSettings, ReviseOutcome, SettleOutcome, TicketHash, Verb, Verdict,
+};
 use quipu_types::{Offset, TimestampMs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use crate::waiting::{Delays, DueKey, Parked};
 
 /// The `key_hash` of a record that has no order. No key has this hash.
 pub(crate) const NO_KEY: u32 = 0;
@@ -20,25 +24,117 @@ pub enum Command {
     /// is rejected as stale unless `counter` equals the partition's `Queues::counter`. A start
     /// offset outside the log is clamped to the log.
     Sync { counter: u64, queues: Vec<(QueueId, Offset)> },
-    /// If the cursor is at `from`, adds the entries and moves it to `to`, or to the first entry that
-    /// does not fit.
-    Admit { queue: QueueId, from: Offset, to: Offset, entries: Vec<Admitted> },
-    /// Locks the ready records with the lowest offsets. The first may exceed `bytes_max`.
+    /// Adds all of its entries and advances the queue's sources, or changes nothing.
+    Admit(Box<Admit>),
+    /// Locks the records that have been ready longest. The first may exceed `bytes_max`.
     Receive { queue: QueueId, now: TimestampMs, rules: Rules, records_max: u32, bytes_max: u32 },
     /// Applies verdicts, in order.
     Settle { queue: QueueId, now: TimestampMs, rules: Rules, settlements: Vec<Settlement> },
-    /// Withdraws a record with the due time `due` from all of these queues, or from none.
-    Cancel { queues: Vec<QueueId>, offset: Offset, due: TimestampMs },
+    /// Withdraws delayed records, each named with its due time, from all present and future queues.
+    /// If one of them may have been admitted, it withdraws none.
+    Cancel { now: TimestampMs, targets: Vec<(TimestampMs, Target)> },
+    /// Applies an operator's verb to records.
+    Revise(Box<Revise>),
+    /// Replaces the entries with the longest pauses by a marker.
+    Postpone { queue: QueueId, now: TimestampMs },
+    /// Moves the cursor back to `to`. It is stale unless `epoch` equals `Queue::epoch`.
+    Reset { queue: QueueId, epoch: u64, now: TimestampMs, to: Offset },
+    /// Drops the records below `end`, except those that are due after `due_by`.
+    Purge { queue: QueueId, epoch: u64, end: Offset, due_by: Option<TimestampMs> },
+    /// Stores the result of a census.
+    Recount(Box<Recount>),
+}
+
+/// The records that a cancellation names, among those with one due time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    Ticket(TicketHash),
+    Offset(Offset),
+}
+
+/// The result of an [`Admission`](crate::Admission).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admit {
+    pub queue: QueueId,
+    pub version: u64,
+    pub now: TimestampMs,
+    /// The new cursor.
+    pub to: Offset,
+    pub entries: Vec<Admitted>,
+    /// The keys whose parked records have changed. Those without any are no longer parked.
+    pub(crate) parked: Vec<(u32, Option<Parked>)>,
+    /// The parked records that the sweep did not find, because they were trimmed.
+    pub(crate) lost: u64,
+    pub(crate) due: Option<DueStep>,
+    /// The delays that the cursor has passed over.
+    pub(crate) passed: Option<Delays>,
+}
+
+/// How far an admission has followed the index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DueStep {
+    pub(crate) cursor: DueKey,
+    /// The new [`Delays::next`]. It is [`DueKey::END`] if no delay is left.
+    pub(crate) next: DueKey,
+}
+
+/// The result of a [`Reviser`](crate::Reviser).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revise {
+    pub queue: QueueId,
+    pub(crate) version: u64,
+    pub(crate) now: TimestampMs,
+    pub(crate) rules: Rules,
+    pub verb: Verb,
+    pub(crate) includes_locked: bool,
+    /// Each record, with the source that would admit it. An entry or a settled record has none.
+    pub(crate) records: Vec<(Admitted, Option<Source>)>,
+}
+
+/// What gives a waiting record its entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Source {
+    Due,
+    Sweep,
+    Cursor,
+}
+
+/// The result of a [`Census`](crate::Census).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recount {
+    pub(crate) now: TimestampMs,
+    pub(crate) queues: Vec<Counted>,
+    /// Records that follow their cancellation in the log. They are cancelled again, because a trim
+    /// removes the first cancellation before it removes them.
+    pub(crate) late_copies: Vec<(TimestampMs, Target)>,
+}
+
+/// What a census has found for one queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counted {
+    pub(crate) queue: QueueId,
+    pub(crate) epoch: u64,
+    pub(crate) version: u64,
+    /// [`Delays::from`] before and after the census.
+    pub(crate) old_from: Offset,
+    pub(crate) from: Offset,
+    pub(crate) has_delays: bool,
+    /// The queue's total of trimmed delays.
+    pub(crate) lost_delays: u64,
 }
 
 /// What a queue keeps of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admitted {
     pub offset: Offset,
     pub visible_at: TimestampMs,
     /// The hash of the record's key, or 0 if the record need not wait for any other.
     pub key_hash: u32,
     pub bytes: u32,
+    /// The record's due time, or else its timestamp, in seconds.
+    pub since: u32,
+    /// The deliveries before the record was postponed.
+    pub deliveries: u16,
 }
 
 /// The settings that apply needs. They are part of the command, because replicas learn of a change
@@ -62,11 +158,11 @@ pub struct Settlement {
     pub pause_ms: Option<u64>,
 }
 
-/// The result of a [`Command`]. Only `Done`, `Received` and `Settled` follow a change.
+/// The result of a [`Command`]. Only `Done`, `Received`, `Settled` and `Revised` follow a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     Done,
-    /// The command does not match the counter, the cursor or the log.
+    /// The command does not match the counter, the version, the epoch or the log.
     Stale,
     /// The partition has reached one of its limits on queues and entries.
     Full,
@@ -78,6 +174,12 @@ pub enum Reply {
     Received(Vec<Delivery>),
     /// The outcome of each settlement, in the order of the command.
     Settled(Vec<SettleOutcome>),
+    /// The outcomes of the first records, as far as their entries fit, and the locks on those that
+    /// the caller must dead-letter.
+    Revised {
+        outcomes: Vec<ReviseOutcome>,
+        locked: Vec<Delivery>,
+    },
 }
 
 /// A record that was locked.
@@ -133,7 +235,40 @@ impl Rules {
     }
 }
 
+impl Revise {
+    pub fn offsets(&self) -> impl Iterator<Item = Offset> {
+        self.records.iter().map(|(record, _)| record.offset)
+    }
+}
+
 impl Command {
+    /// A command that only adds entries and moves the cursor, for tests.
+    #[must_use]
+    pub fn admit(
+        queue: QueueId,
+        version: u64,
+        now: TimestampMs,
+        to: Offset,
+        entries: Vec<Admitted>,
+    ) -> Self {
+        Self::Admit(Box::new(Admit { queue, version, now, to, entries, ..Admit::default() }))
+    }
+
+    /// Whether applying the command can append a marker to the log.
+    #[must_use]
+    pub fn may_append(&self) -> bool {
+        match self {
+            Self::Cancel { .. } | Self::Revise(_) | Self::Postpone { .. } => true,
+            Self::Recount(recount) => !recount.late_copies.is_empty(),
+            Self::Sync { .. }
+            | Self::Admit(_)
+            | Self::Receive { .. }
+            | Self::Settle { .. }
+            | Self::Reset { .. }
+            | Self::Purge { .. } => false,
+        }
+    }
+
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         encode(self)

@@ -1,31 +1,36 @@
-//! The entries of one queue, indexed so that no command scans them.
+//! The entries and parked keys of one queue, indexed so that frequent commands do not scan them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeBounds;
 
 use quipu_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::command::NO_KEY;
-use crate::entry::Entry;
+use crate::entry::{Entry, Phase};
+use crate::waiting::Parked;
 
 const OFFSET_MAX: Offset = Offset::new(u64::MAX);
 
-/// The entries of a queue, with their indexes. Only `by_offset` is replicated, and the other fields
-/// are derived from it. `horizon`, the time up to which `ready` is filled, may differ between
-/// replicas, so no result may depend on it.
-#[derive(Clone, Debug, Default, Eq, Deserialize)]
-#[serde(from = "BTreeMap<Offset, Entry>")]
+type Stored = (BTreeMap<Offset, Entry>, BTreeMap<u32, Parked>);
+
+/// Only `by_offset` and `parked` are replicated. The other fields are derived from them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Stored")]
 pub(crate) struct Entries {
     by_offset: BTreeMap<Offset, Entry>,
-    /// The entries that have a key. The first of each key blocks the others.
-    by_key: BTreeSet<(u32, Offset)>,
-    /// The entries that no earlier record of their key blocks, by the time at which they become
-    /// visible.
+    parked: BTreeMap<u32, Parked>,
+    /// The entries that have a key, by [`rank`]. The first of each key blocks the others.
+    by_key: BTreeSet<(u32, bool, Offset)>,
+    /// The entries that are not blocked, by the time at which they become visible.
     by_time: BTreeSet<(TimestampMs, Offset)>,
-    /// The entries of `by_time` up to `horizon`.
-    ready: BTreeSet<Offset>,
-    horizon: TimestampMs,
+    /// The entries of `by_time` that can be postponed.
+    paused: BTreeSet<(TimestampMs, Offset)>,
+    /// The number of entries of each key that has some.
+    key_counts: BTreeMap<u32, usize>,
+    /// For each number of entries, how many parked keys have it.
+    parked_counts: BTreeMap<usize, usize>,
 }
 
 impl Entries {
@@ -33,100 +38,180 @@ impl Entries {
         &self.by_offset
     }
 
+    pub(crate) fn first(&self) -> Option<Offset> {
+        self.by_offset.keys().next().copied()
+    }
+
+    pub(crate) fn parked(&self) -> &BTreeMap<u32, Parked> {
+        &self.parked
+    }
+
+    /// The parked keys whose next offset is in a range.
+    pub(crate) fn parked_in(&self, offsets: impl RangeBounds<Offset>) -> Vec<(u32, Parked)> {
+        let all = self.parked.iter().map(|(key_hash, parked)| (*key_hash, *parked));
+        all.filter(|(_, parked)| offsets.contains(&parked.next)).collect()
+    }
+
+    pub(crate) fn key_counts(&self) -> &BTreeMap<u32, usize> {
+        &self.key_counts
+    }
+
+    /// What counts against the bounds. A parked key without entries keeps the capacity for one, so
+    /// that it makes progress in a full partition.
+    pub(crate) fn weight(&self) -> usize {
+        self.by_offset.len() + self.parked.len() + count_of(&self.parked_counts, 0)
+    }
+
+    /// Whether a parked key has at most this many entries.
+    pub(crate) fn has_parked_with(&self, entries_max: usize) -> bool {
+        self.parked_counts.keys().next().is_some_and(|fewest| *fewest <= entries_max)
+    }
+
     pub(crate) fn blocked_count(&self) -> usize {
         self.by_offset.len() - self.by_time.len()
     }
 
     pub(crate) fn is_blocked(&self, offset: Offset, entry: &Entry) -> bool {
-        entry.key_hash != NO_KEY && self.first_with_key(entry.key_hash) != Some(offset)
+        !self.by_time.contains(&(entry.visible_at, offset))
     }
 
-    /// The times at which the entries that are ready at `now` became visible, earliest first.
-    pub(crate) fn ready_times(&self, now: TimestampMs) -> impl Iterator<Item = TimestampMs> {
-        self.by_time.range(..=(now, OFFSET_MAX)).map(|(time, _)| *time)
+    /// The entries that are ready at `now`, by the time at which they became visible.
+    pub(crate) fn ready(&self, now: TimestampMs) -> impl Iterator<Item = (TimestampMs, Offset)> {
+        self.by_time.range(..=(now, OFFSET_MAX)).copied()
     }
 
     pub(crate) fn next_ready_at(&self, now: TimestampMs) -> Option<TimestampMs> {
         self.by_time.range((Excluded((now, OFFSET_MAX)), Unbounded)).next().map(|(time, _)| *time)
     }
 
-    /// Updates the index of ready entries to `now`, which may be earlier than in the last call.
-    pub(crate) fn move_horizon(&mut self, now: TimestampMs) {
-        let start = Excluded((self.horizon.min(now), OFFSET_MAX));
-        let end = Included((self.horizon.max(now), OFFSET_MAX));
-        for (time, offset) in self.by_time.range((start, end)) {
-            if *time <= now {
-                self.ready.insert(*offset);
-            } else {
-                self.ready.remove(offset);
-            }
-        }
-
-        self.horizon = now;
+    /// The entries that can be postponed and whose pause ends after `time`, latest first.
+    pub(crate) fn paused_beyond(&self, time: TimestampMs) -> impl Iterator<Item = Offset> {
+        let paused = self.paused.range((Excluded((time, OFFSET_MAX)), Unbounded));
+        paused.rev().map(|(_, offset)| *offset)
     }
 
-    /// The entries that are ready at the horizon, by offset.
-    pub(crate) fn ready(&self) -> impl Iterator<Item = (Offset, Entry)> {
-        self.ready.iter().map(|offset| (*offset, self.by_offset[offset]))
-    }
-
-    /// Replaces an entry with one of the same key, or adds one above all others.
+    /// Adds an entry, or replaces one of the same key.
     pub(crate) fn put(&mut self, offset: Offset, entry: Entry) {
-        if let Some(old) = self.by_offset.insert(offset, entry) {
-            self.unschedule(offset, old.visible_at);
-        } else if entry.key_hash != NO_KEY {
-            self.by_key.insert((entry.key_hash, offset));
+        let key_hash = entry.key_hash;
+        self.unschedule(self.first_with_key(key_hash).unwrap_or(offset));
+
+        let old = self.by_offset.insert(offset, entry);
+        debug_assert!(old.is_none_or(|old| old.key_hash == key_hash));
+        if key_hash != NO_KEY {
+            if let Some(old) = old {
+                self.by_key.remove(&rank(offset, old));
+            } else {
+                self.count_entry(key_hash, 1);
+            }
+            self.by_key.insert(rank(offset, entry));
         }
-        if !self.is_blocked(offset, &entry) {
-            self.schedule(offset, entry.visible_at);
+
+        self.schedule(self.first_with_key(key_hash).unwrap_or(offset));
+    }
+
+    pub(crate) fn remove(&mut self, offset: Offset) -> Option<Entry> {
+        self.unschedule(offset);
+        let entry = self.by_offset.remove(&offset)?;
+
+        if self.by_key.remove(&rank(offset, entry)) {
+            self.count_entry(entry.key_hash, -1);
+        }
+        if let Some(next) = self.first_with_key(entry.key_hash) {
+            self.schedule(next);
+        }
+        Some(entry)
+    }
+
+    /// Removes the entries in a range, except those that `is_kept` accepts.
+    pub(crate) fn remove_in(
+        &mut self,
+        offsets: impl RangeBounds<Offset>,
+        is_kept: impl Fn(Entry) -> bool,
+    ) {
+        let removed = self.by_offset.range(offsets).filter(|(_, entry)| !is_kept(**entry));
+        let removed: Vec<_> = removed.map(|(offset, _)| *offset).collect();
+        for offset in removed {
+            self.remove(offset);
         }
     }
 
-    /// Returns whether the entry existed.
-    pub(crate) fn remove(&mut self, offset: Offset) -> bool {
-        let Some(entry) = self.by_offset.remove(&offset) else { return false };
-        self.unschedule(offset, entry.visible_at);
-
-        let had_key = self.by_key.remove(&(entry.key_hash, offset));
-        if had_key && let Some(next) = self.first_with_key(entry.key_hash) {
-            self.schedule(next, self.by_offset[&next].visible_at);
+    pub(crate) fn set_parked(&mut self, key_hash: u32, parked: Option<Parked>) {
+        let entry_count = count_of(&self.key_counts, key_hash);
+        if self.parked.remove(&key_hash).is_some() {
+            add(&mut self.parked_counts, entry_count, -1);
         }
-        true
+        if let Some(parked) = parked {
+            self.parked.insert(key_hash, parked);
+            add(&mut self.parked_counts, entry_count, 1);
+        }
     }
 
-    /// Notes that the first entry of a key was blocked until `now`, so that this time does not count
-    /// as a wait for a receiver.
+    /// Notes that the first entry of a key was blocked until `now`. That time does not count as a
+    /// wait for a receiver, so keys take turns.
     pub(crate) fn note_unblocked(&mut self, key_hash: u32, now: TimestampMs) {
         if let Some(first) = self.first_with_key(key_hash) {
             self.put(first, self.by_offset[&first].hidden_until(now));
         }
     }
 
-    fn first_with_key(&self, key_hash: u32) -> Option<Offset> {
-        self.by_key
-            .range((key_hash, Offset::ZERO)..=(key_hash, OFFSET_MAX))
-            .next()
-            .map(|(_, first)| *first)
-    }
-
-    fn schedule(&mut self, offset: Offset, time: TimestampMs) {
-        self.by_time.insert((time, offset));
-        if time <= self.horizon {
-            self.ready.insert(offset);
+    fn count_entry(&mut self, key_hash: u32, change: isize) {
+        let count = add(&mut self.key_counts, key_hash, change);
+        if self.parked.contains_key(&key_hash) {
+            add(&mut self.parked_counts, count.saturating_add_signed(-change), -1);
+            add(&mut self.parked_counts, count, 1);
         }
     }
 
-    fn unschedule(&mut self, offset: Offset, time: TimestampMs) {
-        self.by_time.remove(&(time, offset));
-        self.ready.remove(&offset);
+    fn first_with_key(&self, key_hash: u32) -> Option<Offset> {
+        let ranks = (key_hash, false, Offset::ZERO)..=(key_hash, true, OFFSET_MAX);
+        self.by_key.range(ranks).next().map(|(_, _, first)| *first)
+    }
+
+    fn schedule(&mut self, offset: Offset) {
+        let entry = self.by_offset[&offset];
+        self.by_time.insert((entry.visible_at, offset));
+        if entry.is_postponable() {
+            self.paused.insert((entry.visible_at, offset));
+        }
+    }
+
+    fn unschedule(&mut self, offset: Offset) {
+        if let Some(entry) = self.by_offset.get(&offset) {
+            self.by_time.remove(&(entry.visible_at, offset));
+            self.paused.remove(&(entry.visible_at, offset));
+        }
     }
 }
 
-impl From<BTreeMap<Offset, Entry>> for Entries {
-    fn from(stored: BTreeMap<Offset, Entry>) -> Self {
+/// Orders the entries of a key. A locked one stays first when a reset admits lower offsets, so that
+/// a key never has two locks.
+fn rank(offset: Offset, entry: Entry) -> (u32, bool, Offset) {
+    (entry.key_hash, entry.phase != Phase::Locked, offset)
+}
+
+pub(crate) fn count_of<K: Ord + Copy>(counts: &BTreeMap<K, usize>, key: K) -> usize {
+    counts.get(&key).copied().unwrap_or(0)
+}
+
+/// Changes a count, and returns its new value. A count of 0 is not stored.
+fn add<K: Ord + Copy>(counts: &mut BTreeMap<K, usize>, key: K, change: isize) -> usize {
+    let count = count_of(counts, key).saturating_add_signed(change);
+    if count == 0 {
+        counts.remove(&key);
+    } else {
+        counts.insert(key, count);
+    }
+    count
+}
+
+impl From<Stored> for Entries {
+    fn from((by_offset, parked): Stored) -> Self {
         let mut entries = Self::default();
-        for (offset, entry) in stored {
+        for (offset, entry) in by_offset {
             entries.put(offset, entry);
+        }
+        for (key_hash, parked) in parked {
+            entries.set_parked(key_hash, Some(parked));
         }
         entries
     }
@@ -134,12 +219,6 @@ impl From<BTreeMap<Offset, Entry>> for Entries {
 
 impl Serialize for Entries {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.by_offset.serialize(serializer)
-    }
-}
-
-impl PartialEq for Entries {
-    fn eq(&self, other: &Self) -> bool {
-        self.by_offset == other.by_offset
+        (&self.by_offset, &self.parked).serialize(serializer)
     }
 }

@@ -1,14 +1,14 @@
 //! One unsettled record, and how deliveries and verdicts change it. The order of variants and
 //! fields is persisted (`docs/formats/queues.md`).
 
-use quipu_types::TimestampMs;
 use quipu_types::queue::{SettleOutcome, Verdict};
+use quipu_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Admitted, Rules, Settlement};
+use crate::command::{Admitted, Delivery, NO_KEY, Rules, Settlement};
 
 /// The size of the largest encoded entry, with its offset.
-pub(crate) const ENTRY_BYTES_MAX: usize = 37;
+pub(crate) const ENTRY_BYTES_MAX: usize = 41;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
@@ -20,12 +20,15 @@ pub(crate) struct Entry {
     pub(crate) key_hash: u32,
     #[serde(with = "postcard::fixint::be")]
     pub(crate) bytes: u32,
+    /// The time from which the record's age counts, in seconds.
+    #[serde(with = "postcard::fixint::be")]
+    pub(crate) since: u32,
     pub(crate) deliveries: u16,
     pub(crate) phase: Phase,
     health: Health,
 }
 
-const _: () = assert!(size_of::<Entry>() == 24);
+const _: () = assert!(size_of::<Entry>() == 32);
 
 /// What last set the entry's `visible_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,16 +52,51 @@ enum Health {
 }
 
 impl Entry {
-    pub(crate) fn new(&Admitted { visible_at, key_hash, bytes, .. }: &Admitted) -> Self {
+    pub(crate) fn new(
+        &Admitted { visible_at, key_hash, bytes, since, deliveries, .. }: &Admitted,
+    ) -> Self {
         Self {
             visible_at,
             lock: 0,
             key_hash,
             bytes,
-            deliveries: 0,
+            since,
+            deliveries,
             phase: Phase::Admitted,
             health: Health::Normal,
         }
+    }
+
+    pub(crate) fn to_admitted(self, offset: Offset) -> Admitted {
+        let Self { visible_at, key_hash, bytes, since, deliveries, .. } = self;
+        Admitted { offset, visible_at, key_hash, bytes, since, deliveries }
+    }
+
+    pub(crate) fn to_delivery(self, offset: Offset, rules: Rules) -> Delivery {
+        Delivery {
+            offset,
+            lock: self.lock.into(),
+            deliveries: self.deliveries.into(),
+            is_exhausted: self.is_exhausted(),
+            is_alone: self.is_alone(rules),
+        }
+    }
+
+    pub(crate) fn is_locked(self, now: TimestampMs) -> bool {
+        self.phase == Phase::Locked && self.visible_at > now
+    }
+
+    /// Whether a marker can stand for the entry until its pause ends.
+    pub(crate) fn is_postponable(self) -> bool {
+        matches!(self.phase, Phase::Nacked | Phase::Deferred)
+            && self.key_hash == NO_KEY
+            && !self.is_exhausted()
+    }
+
+    /// The entry while an operator stores its dead letter. No handler will get the record, so it
+    /// leaves the order of its key.
+    pub(crate) fn dead_lettered(self, lock: u32, now: TimestampMs, rules: Rules) -> Self {
+        Self { key_hash: NO_KEY, health: Health::Exhausted, ..self }.delivered(lock, now, rules)
     }
 
     pub(crate) fn hidden_until(self, time: TimestampMs) -> Self {

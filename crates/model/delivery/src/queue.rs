@@ -1,30 +1,36 @@
 //! One queue in one partition.
 
+mod admit;
+mod operate;
+
 use std::collections::BTreeSet;
 
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
-use quipu_types::queue::{Handling, SettleOutcome, Verdict};
+use quipu_types::queue::{Handling, QueueId, SettleOutcome, Verdict};
 use quipu_types::{Offset, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Admitted, Delivery, Reply, Rules, Settlement};
+use crate::command::{Delivery, Rules, Settlement};
 use crate::entries::Entries;
-use crate::entry::{Entry, Phase};
+use crate::position::Position;
+use crate::waiting::Parked;
 
-/// Number of dead-lettered and cancelled records that a queue remembers.
+/// Number of dead-lettered records that a queue remembers.
 pub(crate) const UNHANDLED_KEPT: usize = 64;
 
 /// The state of a queue in one partition. The order of fields is persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queue {
-    cursor: Offset,
+    pub(crate) position: Position,
+    version: u64,
+    epoch: u64,
     last_lock: u32,
-    /// The latest time of a delivery. A record that is due after it has not been delivered.
-    delivered_until: TimestampMs,
+    /// The time of the first admission or the last reset, in seconds. No age counts from earlier.
+    pub(crate) since: u32,
+    /// The trimmed records other than `lost_delays`.
     lost: u64,
+    pub(crate) lost_delays: u64,
     pub(crate) entries: Entries,
-    /// The cancelled records that the cursor has not passed yet.
-    pub(crate) cancelled: BTreeSet<Offset>,
     /// The highest offsets that left without a handler's ack.
     unhandled: BTreeSet<Offset>,
     /// The offset from which `unhandled` is complete.
@@ -32,32 +38,72 @@ pub struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn starting_at(start: Offset) -> Self {
-        Self { cursor: start, known_from: start, ..Self::default() }
+    pub(crate) fn starting_at(first_id: QueueId, start: Offset) -> Self {
+        let position = Position { first_id, cursor: start, ..Position::default() };
+        Self { position, known_from: start, ..Self::default() }
     }
 
-    /// The first record that has been neither admitted nor skipped.
+    /// The first record that has been neither admitted nor passed over.
     #[must_use]
     pub fn cursor(&self) -> Offset {
-        self.cursor
+        self.position.cursor
     }
 
-    /// The lowest offset that the queue still needs.
+    /// Increases whenever the set of records that wait without an entry changes.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Increases with each reset and purge.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// All records below this offset are settled. After a trim, it can be below the log start until
+    /// the next census.
     #[must_use]
     pub fn floor(&self) -> Offset {
-        self.entries.all().keys().next().copied().unwrap_or(self.cursor)
+        self.entries.first().into_iter().fold(self.waiting_from(), Offset::min)
+    }
+
+    /// No record below this offset waits without an entry.
+    pub(crate) fn waiting_from(&self) -> Offset {
+        let parked = self.entries.parked().values().map(|parked| parked.next);
+        parked.fold(self.unparked_from(), Offset::min)
+    }
+
+    /// Below this offset, every unsettled record has an entry or is parked.
+    pub(crate) fn unparked_from(&self) -> Offset {
+        let cursor = self.cursor();
+        self.position.delays.map_or(cursor, |delays| delays.from.min(cursor))
+    }
+
+    /// No delay below the cursor ends before this time. `None` if there is no such delay.
+    #[must_use]
+    pub fn next_due_at(&self) -> Option<TimestampMs> {
+        self.position.delays.map(|delays| delays.next.time)
+    }
+
+    /// An upper bound on the number of settled records from `start` on, which a reset replays.
+    #[must_use]
+    pub fn settled_max(&self, start: Offset) -> u64 {
+        let end = self.cursor().max(start);
+        let unsettled = self.entries.all().range(start..end).count() as u64;
+        end.get() - start.get() - unsettled
     }
 
     /// The number of records that were trimmed before they were settled or skipped.
     #[must_use]
     pub fn lost(&self) -> u64 {
-        self.lost
+        self.lost.saturating_add(self.lost_delays)
     }
 
     /// Counts the ready records, and stops at `at_most`.
     #[must_use]
     pub fn ready(&self, now: TimestampMs, at_most: usize) -> usize {
-        self.entries.ready_times(now).take(at_most).count()
+        self.entries.ready(now).take(at_most).count()
     }
 
     /// The first time after `now` at which a record becomes ready without a command.
@@ -66,13 +112,10 @@ impl Queue {
         self.entries.next_ready_at(now)
     }
 
-    /// What has become of a record, provided that the queue [`delivers`](crate::delivers) it.
-    #[must_use]
-    pub fn handling(&self, offset: Offset) -> Handling {
-        if self.unhandled.contains(&offset) || self.cancelled.contains(&offset) {
+    /// What has become of a record that is settled, and was not withdrawn.
+    pub(crate) fn settled_as(&self, offset: Offset) -> Handling {
+        if self.unhandled.contains(&offset) {
             Handling::NotHandled
-        } else if offset >= self.cursor || self.entries.all().contains_key(&offset) {
-            Handling::Pending
         } else if offset < self.known_from {
             Handling::Unknown
         } else {
@@ -80,45 +123,14 @@ impl Queue {
         }
     }
 
-    pub(crate) fn admit(
-        &mut self,
-        from: Offset,
-        to: Offset,
-        entries: &[Admitted],
-        capacity: usize,
-    ) -> Reply {
-        let is_valid = entries.is_sorted_by(|a, b| a.offset < b.offset)
-            && entries.iter().all(|entry| (from..to).contains(&entry.offset));
-        if from != self.cursor || to <= from || !is_valid {
-            return Reply::Stale;
-        }
-
-        let mut uncancelled =
-            entries.iter().filter(|entry| !self.cancelled.contains(&entry.offset));
-        for admitted in uncancelled.by_ref().take(capacity) {
-            self.entries.put(admitted.offset, Entry::new(admitted));
-        }
-
-        let end = uncancelled.next().map_or(to, |excess| excess.offset);
-        self.advance_to(end);
-        if end == from { Reply::Full } else { Reply::Done }
+    /// Makes the commands stale that were built from the state so far.
+    fn raise_version(&mut self) {
+        self.version = self.version.wrapping_add(1);
     }
 
-    /// Moves the cursor forward. Returns the number of records it passed that were not cancelled.
-    fn advance_to(&mut self, end: Offset) -> u64 {
-        debug_assert!(
-            self.cancelled.first().is_none_or(|first| *first >= self.cursor),
-            "the cursor has not passed a cancellation"
-        );
-
-        let mut passed_count = end.get().saturating_sub(self.cursor.get());
-        self.cursor = self.cursor.max(end);
-        while let Some(&offset) = self.cancelled.first().filter(|first| **first < end) {
-            self.cancelled.remove(&offset);
-            self.note_unhandled(offset);
-            passed_count -= 1;
-        }
-        passed_count
+    /// Locks wrap around to 1, because 0 is the lock of an entry that was never delivered.
+    fn next_lock(&self) -> u32 {
+        self.last_lock.checked_add(1).unwrap_or(1)
     }
 
     pub(crate) fn receive(
@@ -128,19 +140,15 @@ impl Queue {
         records_max: u32,
         bytes_max: u32,
     ) -> Vec<Delivery> {
-        // Locks wrap around to 1, because 0 is the lock of an entry that was never delivered.
-        let lock = self.last_lock.checked_add(1).unwrap_or(1);
+        let lock = self.next_lock();
         let count_max = QUEUE_CALL_ITEMS_MAX.min(records_max as usize);
 
-        self.entries.move_horizon(now);
         let mut chosen_entries = Vec::new();
         let mut chosen_bytes = 0;
-        for (offset, entry) in self.entries.ready().take(count_max) {
-            let entry = entry.delivered(lock, now, rules);
+        for (_, offset) in self.entries.ready(now).take(count_max) {
+            let entry = self.entries.all()[&offset].delivered(lock, now, rules);
             if entry.is_alone(rules) {
-                // Deliver this record now, instead of those chosen so far. If it waited until it is
-                // the first ready record, retries of lower offsets could delay it, and all later
-                // records, for ever.
+                // The records chosen so far stay first in line for the next call.
                 chosen_entries = vec![(offset, entry)];
                 break;
             }
@@ -153,19 +161,13 @@ impl Queue {
 
         if !chosen_entries.is_empty() {
             self.last_lock = lock;
-            self.delivered_until = self.delivered_until.max(now);
         }
 
+        chosen_entries.sort_unstable_by_key(|(offset, _)| *offset);
         let mut deliveries = Vec::with_capacity(chosen_entries.len());
         for (offset, entry) in chosen_entries {
             self.entries.put(offset, entry);
-            deliveries.push(Delivery {
-                offset,
-                lock: lock.into(),
-                deliveries: entry.deliveries.into(),
-                is_exhausted: entry.is_exhausted(),
-                is_alone: entry.is_alone(rules),
-            });
+            deliveries.push(entry.to_delivery(offset, rules));
         }
         deliveries
     }
@@ -179,7 +181,8 @@ impl Queue {
         let offset = settlement.offset;
         let mut entry = match self.entries.all().get(&offset) {
             Some(entry) => *entry,
-            None if offset < self.cursor => return SettleOutcome::AlreadySettled,
+            None if self.position.may_be_postponed(offset) => return SettleOutcome::LockLost,
+            None if offset < self.cursor() => return SettleOutcome::AlreadySettled,
             None => return SettleOutcome::LockLost,
         };
 
@@ -196,37 +199,40 @@ impl Queue {
         outcome
     }
 
-    /// Whether a record with this due time has certainly never been delivered.
-    pub(crate) fn is_undelivered(&self, offset: Offset, due: TimestampMs) -> bool {
-        match self.entries.all().get(&offset) {
-            Some(entry) => entry.phase == Phase::Admitted,
-            None => offset >= self.cursor || due > self.delivered_until,
-        }
-    }
-
-    pub(crate) fn cancel(&mut self, offset: Offset) {
-        if offset >= self.cursor {
-            self.cancelled.insert(offset);
+    /// Counts the trimmed entries and backlog as lost. The state does not tell how many delayed and
+    /// parked records were trimmed, so the census and the sweep count those.
+    pub(crate) fn trim(&mut self, log_start: Offset) {
+        if self.floor() >= log_start {
             return;
         }
+        self.known_from = self.known_from.max(log_start);
 
-        let had_entry = self.entries.remove(offset);
-        if had_entry {
-            self.note_unhandled(offset);
+        let cursor = self.cursor();
+        while let Some(offset) = self.entries.first().filter(|first| *first < log_start) {
+            self.entries.remove(offset);
+            if offset < cursor {
+                self.count_lost(1);
+            }
+        }
+
+        if cursor < log_start {
+            self.count_lost(log_start.get() - cursor.get());
+            self.position.cursor = log_start;
+            self.raise_version();
+        }
+
+        for (key_hash, parked) in self.entries.parked_in(..log_start) {
+            let rest = Parked { is_trimmed: true, ..parked }.advanced_to(log_start);
+            if rest.is_none() {
+                self.count_lost(parked.count);
+            }
+            self.entries.set_parked(key_hash, rest);
+            self.raise_version();
         }
     }
 
-    pub(crate) fn trim(&mut self, log_start: Offset) {
-        let mut lost_count = self.advance_to(log_start);
-        while let Some((&offset, _)) = self.entries.all().range(..log_start).next() {
-            self.entries.remove(offset);
-            lost_count += 1;
-        }
-
-        if lost_count > 0 {
-            self.lost = self.lost.saturating_add(lost_count);
-            self.known_from = self.known_from.max(log_start);
-        }
+    fn count_lost(&mut self, count: u64) {
+        self.lost = self.lost.saturating_add(count);
     }
 
     fn note_unhandled(&mut self, offset: Offset) {
@@ -241,9 +247,10 @@ impl Queue {
     pub(crate) fn is_consistent(&self, log: Progress) -> bool {
         let start = log.log_start();
         let end = log.high_watermark();
-        (start..=end).contains(&self.cursor)
-            && self.entries.all().keys().all(|offset| (start..self.cursor).contains(offset))
-            && self.cancelled.iter().all(|offset| (self.cursor..end).contains(offset))
+        (start..=end).contains(&self.cursor())
+            && self.entries.all().keys().all(|offset| (start..end).contains(offset))
+            && self.entries.parked().values().all(|it| (start..=self.cursor()).contains(&it.next))
+            && self.position.is_consistent(end)
             && self.unhandled.len() <= UNHANDLED_KEPT
     }
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use quipu_types::dead_letters::REDRIVE_GROUP;
 use quipu_types::queue::{
-    DUE_HEADER, Handling, Order, QueueId, QueueSettings, SettleOutcome, TYPE_HEADER, Verdict,
+    DUE_HEADER, Handling, QueueId, QueueSettings, SettleOutcome, TYPE_HEADER, Verdict,
 };
 use quipu_types::record::{Record, RecordHeader};
 use quipu_types::{Offset, Progress, TimestampMs};
@@ -10,6 +10,9 @@ use quipu_types::{Offset, Progress, TimestampMs};
 use super::*;
 
 mod model;
+mod partition;
+mod sources;
+mod waits;
 
 const A: QueueId = QueueId::new(1);
 const B: QueueId = QueueId::new(2);
@@ -52,17 +55,19 @@ impl Rig {
     }
 
     fn plan(&self, id: QueueId, end: Offset, record: &Record) -> Option<Command> {
-        let mut admission = self.queues.admission(id, self.now, end, usize::MAX)?;
-        while !admission.is_complete() {
-            admission.push(admission.next_offset(), record, "billing", &self.settings);
+        let subject = Subject { id, name: "billing", settings: &self.settings };
+        let log = Progress::new(Offset::ZERO, end);
+        let mut admission = self.queues.admission(subject, self.now, log, usize::MAX)?;
+        while let Err(need) = admission.run(&mut |_| Some(Slot::Record(record.clone())), None) {
+            assert_eq!(need, Need::Pause, "nothing is due, so no index is needed");
         }
-        Some(admission.into_command())
+        admission.into_command()
     }
 
     /// Admits copies of a record as a leader does, while the log ends at `end`.
     fn admit(&mut self, id: QueueId, end: u64, record: &Record) -> Summary {
         while let Some(command) = self.plan(id, Offset::new(end), record) {
-            assert_eq!(self.queues.apply(&command, log()), Reply::Done);
+            assert_eq!(self.queues.apply(&command, log()).reply, Reply::Done);
         }
         self.queues.describe(id, self.now, Offset::new(end), usize::MAX).unwrap()
     }
@@ -70,7 +75,7 @@ impl Rig {
     fn receive(&mut self) -> Vec<Delivery> {
         let (now, rules) = (self.now, Rules::from(&self.settings));
         let command = Command::Receive { queue: A, now, rules, records_max: 100, bytes_max: 9_999 };
-        let Reply::Received(records) = self.queues.apply(&command, log()) else { panic!() };
+        let Reply::Received(records) = self.queues.apply(&command, log()).reply else { panic!() };
         records
     }
 
@@ -80,18 +85,9 @@ impl Rig {
         self.queues.apply(&Command::Settle { queue: A, now, rules, settlements }, log());
     }
 
-    fn cancel(&mut self, queues: &[QueueId], offset: u64) -> Reply {
-        let (offset, due) = (Offset::new(offset), TimestampMs::new(50));
-        self.queues.apply(&Command::Cancel { queues: queues.to_vec(), offset, due }, log())
-    }
-
     fn handling(&self, id: QueueId, offset: u64) -> Handling {
-        self.queues.get(id).unwrap().handling(Offset::new(offset))
+        self.queues.handling(id, Offset::new(offset)).unwrap()
     }
-}
-
-fn delayed() -> Record {
-    record(&[(DUE_HEADER, "50")])
 }
 
 #[test]
@@ -102,12 +98,11 @@ fn admission_obeys_types_redrives_keys_and_due_times() {
         (record(&[]), None),
         (record(&[(TYPE_HEADER, "Other")]), None),
         (record(&[fee, (REDRIVE_GROUP, "sms")]), None),
-        (record(&[fee, (DUE_HEADER, "50")]), Some(EntryState::Delayed)),
-        (record(&[fee, (DUE_HEADER, "1.1")]), Some(EntryState::Delayed)),
-        (record(&[fee, (DUE_HEADER, " 1.8E12")]), Some(EntryState::Delayed)),
+        (record(&[fee, (DUE_HEADER, "50")]), None),
+        (record(&[fee, (DUE_HEADER, "1.1")]), None),
+        (record(&[fee, (DUE_HEADER, " 1.8E12")]), None),
         (record(&[fee, (REDRIVE_GROUP, "billing")]), Some(EntryState::Ready)),
         (record(&[fee, (DUE_HEADER, "soon")]), Some(EntryState::Blocked)),
-        (record(&[fee, (DUE_HEADER, "-5")]), Some(EntryState::Blocked)),
         (Record { key: None, ..record(&[fee]) }, Some(EntryState::Ready)),
     ];
     for (offset, (record, state)) in (0..).zip(cases) {
@@ -169,39 +164,28 @@ fn pauses_double_up_to_the_longest_and_differ_between_records() {
 }
 
 #[test]
-fn a_full_queue_leaves_its_neighbour_the_reserved_entries() {
-    let mut rig = Rig::new(&[]);
-    let planned_earlier = rig.plan(B, END, &delayed()).unwrap();
-    let full = rig.admit(A, 50_000, &delayed());
-    assert_eq!((full.delayed, full.backlog, full.is_full), (40_000, 10_000, true));
-    assert_eq!(rig.queues.apply(&planned_earlier, log()), Reply::Done);
-    assert_eq!(rig.admit(B, 50_000, &delayed()).cursor.get(), 100);
-    assert_eq!((rig.cancel(&[A, B], 100), rig.handling(A, 100)), (Reply::Full, Handling::Pending));
-    assert_eq!(rig.cancel(&[A, B], 99), Reply::Done);
-}
-
-#[test]
-fn a_backlog_uses_few_entries_and_a_hot_key_about_half() {
+fn a_backlog_a_hot_key_and_delays_use_few_entries() {
     let mut rig = Rig::new(&[]);
     assert_eq!(rig.admit(A, 50_000, &record(&[])).ready, 1_000);
-    rig = Rig::new(&[]);
-    rig.settings.order = Order::Key;
-    assert_eq!(rig.admit(A, 50_000, &record(&[])).blocked, 20_999);
-    assert_eq!(rig.admit(B, 50_000, &delayed()).delayed, 19_000);
+
+    rig = Rig::new(&[("order", "key")]);
+    let hot = rig.admit(A, 50_000, &record(&[]));
+    assert_eq!((hot.ready, hot.blocked, hot.backlog), (1, 49_999, 0));
+    let delayed = rig.admit(B, 50_000, &record(&[(DUE_HEADER, "50")]));
+    assert_eq!((delayed.backlog, delayed.floor), (0, Offset::ZERO));
+    assert_eq!(rig.queues.entry_count(), 32 + 1);
 }
 
 #[test]
-fn a_cancel_can_be_repeated_after_the_queue_has_forgotten_it() {
+fn a_queue_that_locks_all_it_can_leaves_entries_to_its_neighbour() {
     let mut rig = Rig::new(&[]);
-    rig.admit(A, 70, &delayed());
-    for offset in (0..65).chain([0]) {
-        assert_eq!(rig.cancel(&[A, B], offset), Reply::Done);
-    }
-    assert_eq!((rig.handling(A, 0), rig.handling(A, 1)), (Handling::Unknown, Handling::NotHandled));
-    rig.wait(50);
-    assert_eq!(rig.receive().len(), 5);
-    assert_eq!(rig.cancel(&[B, A], 65), Reply::TooLate);
-    assert_eq!(rig.admit(B, 70, &delayed()).ready, 5, "a failed cancel changes no queue");
+    rig.queues.bounds.entries = 1_000;
+    rig.admit(A, 5_000, &record(&[]));
+    while !rig.receive().is_empty() {}
+
+    let full = rig.admit(A, 5_000, &record(&[]));
+    assert_eq!((full.locked, full.is_full), (800, true));
+    assert_eq!(rig.admit(B, 5_000, &record(&[])).ready, 160);
 }
 
 #[test]
@@ -213,10 +197,13 @@ fn a_queue_starts_within_the_log_and_loses_only_its_own_records() {
     queues.trim(Offset::new(15));
     let found = starts.map(|(id, _)| queues.get(id).unwrap());
     assert_eq!(found.map(|it| (it.cursor().get(), it.lost())), [(15, 5), (20, 0), (30, 0)]);
-    assert_eq!(found[1].handling(Offset::new(19)), Handling::Unknown);
+    assert_eq!(queues.handling(starts[1].0, Offset::new(19)), Some(Handling::Unknown));
     let shorter = Progress::new(Offset::new(15), Offset::new(29));
     assert_eq!(Queues::decode(&queues.encode(), shorter), Err(Undecodable::Inconsistent));
-    assert_eq!(queues.apply(&Command::Sync { counter: 0, queues: vec![] }, log), Reply::Stale);
+    assert_eq!(
+        queues.apply(&Command::Sync { counter: 0, queues: vec![] }, log).reply,
+        Reply::Stale
+    );
     queues.apply(&Command::Sync { counter: 1, queues: vec![starts[1]] }, log);
     assert!(queues.ids().eq([starts[1].0]));
 }
@@ -224,9 +211,19 @@ fn a_queue_starts_within_the_log_and_loses_only_its_own_records() {
 #[test]
 fn the_largest_entry_has_the_size_that_the_bound_assumes() {
     let (offset, visible_at) = (Offset::new(u64::MAX), TimestampMs::new(i64::MAX));
-    let mut entry = entry::Entry::new(&Admitted { offset, visible_at, key_hash: !0, bytes: !0 });
-    (entry.lock, entry.deliveries) = (!0, !0);
+    let mut entry = entry::Entry::new(&Admitted {
+        offset,
+        visible_at,
+        key_hash: !0,
+        bytes: !0,
+        since: !0,
+        deliveries: !0,
+    });
+    entry.lock = !0;
     assert_eq!(command::encode(&(offset, entry)).len(), entry::ENTRY_BYTES_MAX);
+
+    let parked = waiting::Parked { next: offset, end: offset, count: !0, is_trimmed: true };
+    assert!(command::encode(&(u32::MAX, parked)).len() <= entry::ENTRY_BYTES_MAX);
 }
 
 #[test]

@@ -3,9 +3,14 @@
 use quipu_types::queue::{EntryState, QueueId};
 use quipu_types::{Offset, TimestampMs};
 
-use crate::entry::Phase;
+use crate::entry::{Entry, Phase};
 use crate::queue::Queue;
 use crate::queues::Queues;
+use crate::record::from_seconds;
+
+/// A count is never outdated within this time, or within this many offsets.
+const COUNT_VALID_MS: u64 = 10_000;
+const COUNT_VALID_OFFSETS: u64 = 1_000;
 
 /// An entry at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +18,8 @@ pub struct EntryView {
     pub offset: Offset,
     pub state: EntryState,
     pub visible_at: TimestampMs,
+    /// The time from which its age counts.
+    pub since: TimestampMs,
     pub deliveries: u32,
     /// The lock of its last delivery, or 0.
     pub lock: u64,
@@ -23,27 +30,85 @@ pub struct EntryView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     pub cursor: Offset,
+    pub floor: Offset,
     /// The records from the cursor on, including those that the queue will skip.
     pub backlog: u64,
     pub ready: u64,
     pub locked: u64,
     pub delayed: u64,
     pub retrying: u64,
+    /// It includes the records of parked keys.
     pub blocked: u64,
+    pub parked_keys: u64,
     /// The ready or retrying entries that were deferred while exhausted, which a receiver does
     /// when it cannot store the dead letter.
     pub unstored: u64,
     pub lost: u64,
     /// The longest time for which a ready entry has been visible.
     pub oldest_ready_ms: u64,
-    /// Nothing is ready, and a bound keeps the backlog from being admitted.
+    /// The age of the oldest unsettled record. A record that is not due has no age.
+    pub unsettled_age_ms: u64,
+    /// Nothing is ready, and a bound keeps records from being admitted.
     pub is_full: bool,
+    /// The due cursor or the sweep has work, so records below the cursor may soon be ready.
+    pub is_refilling: bool,
+}
+
+/// The records of a queue that a census has found in the index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Waiting {
+    /// The records that are not due.
+    pub delayed: u64,
+    /// The records that are due, and have no entry yet.
+    pub due: u64,
+    pub postponed: u64,
+    /// The earliest time from which the age of a due or postponed record counts.
+    pub oldest_since: Option<TimestampMs>,
+    /// The time and the queue's cursor at the start of the census.
+    pub as_of: Option<(TimestampMs, Offset)>,
+}
+
+impl Waiting {
+    /// Whether the count is old, and may lack over a tenth because the cursor has moved since.
+    #[must_use]
+    pub fn is_outdated(&self, cursor: Offset, now: TimestampMs) -> bool {
+        let Some((time, end)) = self.as_of else { return false };
+        let uncounted = cursor.get().saturating_sub(end.get());
+        now.get().abs_diff(time.get()) > COUNT_VALID_MS
+            && uncounted > COUNT_VALID_OFFSETS.max(self.delayed / 10)
+    }
+}
+
+impl Summary {
+    /// Adds the result of the last census.
+    pub fn add_waiting(&mut self, waiting: Waiting, now: TimestampMs) {
+        self.delayed += waiting.delayed;
+        self.backlog += waiting.due;
+        self.retrying += waiting.postponed;
+        if let Some(since) = waiting.oldest_since {
+            self.note_age(since, now);
+        }
+    }
+
+    /// Adds the age of a record that has waited for its admission to `queue` since a time.
+    pub fn add_unadmitted(&mut self, queue: &Queue, since: TimestampMs, now: TimestampMs) {
+        self.note_age(since.max(from_seconds(queue.since)), now);
+    }
+
+    fn note_age(&mut self, since: TimestampMs, now: TimestampMs) {
+        let age_ms = now.get().abs_diff(since.min(now).get());
+        self.unsettled_age_ms = self.unsettled_age_ms.max(age_ms);
+    }
 }
 
 impl Queue {
     /// The entries, by offset.
     pub fn entries(&self, now: TimestampMs) -> impl Iterator<Item = EntryView> {
-        self.entries.all().iter().map(move |(&offset, entry)| EntryView {
+        self.entries.all().iter().map(move |(&offset, entry)| self.view(offset, entry, now))
+    }
+
+    pub(crate) fn view(&self, offset: Offset, entry: &Entry, now: TimestampMs) -> EntryView {
+        EntryView {
             offset,
             state: match entry.phase {
                 _ if self.entries.is_blocked(offset, entry) => EntryState::Blocked,
@@ -53,15 +118,16 @@ impl Queue {
                 Phase::Nacked | Phase::Deferred => EntryState::Retrying,
             },
             visible_at: entry.visible_at,
+            since: from_seconds(entry.since),
             deliveries: entry.deliveries.into(),
             lock: entry.lock.into(),
             is_exhausted: entry.is_exhausted(),
-        })
+        }
     }
 }
 
 impl Queues {
-    /// Scans the entries of a queue. The parameters are those of [`Self::admission`].
+    /// Scans the entries of a queue. The parameters are those of [`Self::wants_admission`].
     #[must_use]
     pub fn describe(
         &self,
@@ -72,29 +138,40 @@ impl Queues {
     ) -> Option<Summary> {
         let queue = self.get(id)?;
         let backlog = high_watermark.get().saturating_sub(queue.cursor().get());
-        let oldest_ready_at = queue.entries.ready_times(now).next();
+        let oldest_ready_at = queue.entries.ready(now).next().map(|(time, _)| time);
+        let parked = queue.entries.parked();
         let deferred_entries =
             queue.entries.all().values().filter(|it| it.phase == Phase::Deferred);
 
         let mut summary = Summary {
             cursor: queue.cursor(),
+            floor: queue.floor(),
             backlog,
+            blocked: parked.values().map(|it| it.count).fold(0, u64::saturating_add),
+            parked_keys: parked.len() as u64,
             unstored: deferred_entries.filter(|it| it.is_exhausted()).count() as u64,
             lost: queue.lost(),
             oldest_ready_ms: oldest_ready_at.map_or(0, |since| now.get().abs_diff(since.get())),
-            is_full: backlog > 0
+            is_full: (backlog > 0 || queue.position.has_due(now))
                 && oldest_ready_at.is_none()
-                && self.admissible_entries(queue, shard_capacity) == 0,
+                && self.capacity(queue, shard_capacity) == 0,
+            is_refilling: self.wants_admission(id, now, Offset::ZERO, shard_capacity),
             ..Summary::default()
         };
 
+        // Unlike the census, this does not need the index.
+        if let Some(due) = queue.next_due_at() {
+            summary.add_unadmitted(queue, due, now);
+        }
         for entry in queue.entries(now) {
+            summary.note_age(entry.since, now);
             match entry.state {
                 EntryState::Ready => summary.ready += 1,
                 EntryState::Locked => summary.locked += 1,
                 EntryState::Delayed => summary.delayed += 1,
                 EntryState::Retrying => summary.retrying += 1,
                 EntryState::Blocked => summary.blocked += 1,
+                EntryState::Backlog => summary.backlog += 1,
             }
         }
         Some(summary)

@@ -30,7 +30,7 @@ pub enum Start {
     /// `42`: this offset.
     Offset(u64),
     /// `-10`: this many records before the end, or the first retained record if there are fewer.
-    /// It counts offsets, so compaction and transactions leave fewer records.
+    /// It counts offsets, so compaction, transactions and withdrawals leave fewer records.
     Last(u64),
     /// `@2026-01-01T00:00Z`, `@2026-01-01` (UTC), `@1767225600000`: the first record at or after
     /// this time; the end when there is none.

@@ -21,18 +21,30 @@
 
 mod admin;
 pub(crate) mod calls;
+mod cancel;
 mod describe;
 mod locking;
 mod publishing;
 mod receiver;
+mod reset;
+mod revise;
 mod settle;
+mod span;
+mod ticket;
 
 pub use admin::{Declared, NewQueue};
 pub use calls::Queues;
 pub use describe::QueueDescription;
 pub use locking::Locked;
-pub use publishing::{Due, Ticket};
-pub use quipu_proto::v1::{Queue, QueueEntry, QueueEntryState, QueuePartition};
-pub use quipu_types::queue::{DUE_HEADER, Handling, Order, QueueSettings, SettleOutcome, Verdict};
+pub use publishing::Due;
+pub use quipu_proto::v1::{Queue, QueueEntry, QueueEntryState, QueuePartition, UnsettledRecord};
+pub use quipu_types::queue::{
+    DUE_HEADER, EntryState, Handling, Order, QueueSettings, ReviseOutcome, SettleOutcome,
+    TICKET_HEADER, Verb, Verdict,
+};
 pub use receiver::Receiver;
+pub use reset::{Delayed, PARTITION_CALLS_MAX, PurgePreview};
+pub use revise::{Filter, Revised, Revision};
 pub use settle::{Receipt, Settlement};
+pub use span::Span;
+pub use ticket::Ticket;

@@ -63,6 +63,8 @@ pub struct Bus {
 pub struct Publish {
     pub(crate) bus: Bus,
     pub(crate) event: Result<Outgoing, BusError>,
+    /// Whether the caller has set the id, so that an earlier call may have used it.
+    pub(crate) has_given_id: bool,
 }
 
 /// Resolves when an enqueued event is stored or has failed. Dropping it does not cancel the event.
@@ -175,7 +177,11 @@ impl Bus {
     /// When called in a handler, the event gets the correlation id and the tenant of the event being
     /// handled, and names that event as its cause. This does not apply in a task that it spawns.
     pub fn publish<E: Event>(&self, event: impl AsEvent<E>) -> Publish {
-        Publish { bus: self.clone(), event: Outgoing::encode(event.as_event()) }
+        Publish {
+            bus: self.clone(),
+            event: Outgoing::encode(event.as_event()),
+            has_given_id: false,
+        }
     }
 
     /// Stores the dead letter of an event now, with `metadata` as headers `quipu-dlq-meta-KEY`. In a
@@ -197,7 +203,7 @@ impl Bus {
 
     /// Publishes an event that is already encoded.
     pub(crate) fn send(&self, event: Outgoing) -> Publish {
-        Publish { bus: self.clone(), event: Ok(event) }
+        Publish { bus: self.clone(), event: Ok(event), has_given_id: false }
     }
 
     /// Creates a topic unless it exists. The cluster's policies decide its settings. Publishing
@@ -301,7 +307,11 @@ impl Publish {
     /// Sets the event's id, 1 to 512 bytes. Default: a new UUID. A store drops an event whose stream
     /// has the id, and reports [`Receipt::is_duplicate`]. A plain topic stores it again.
     pub fn id(self, id: impl Into<String>) -> Self {
-        Self { event: self.event.map(|event| event.with_id(&id.into())), ..self }
+        Self {
+            event: self.event.map(|event| event.with_id(&id.into())),
+            has_given_id: true,
+            ..self
+        }
     }
 
     /// Sets the tenant, 1 to 512 bytes. It is also the key, unless the event has one.

@@ -60,7 +60,7 @@ pub use handler::{
 };
 pub use outbox::OutboxRow;
 pub use prepare::EventTypes;
-pub use queued::HANDLED_BY;
+pub use queued::{Delayed, HANDLED_BY};
 pub use quipu_client::queue::Ticket;
 pub use quipu_client::stream::{Appended, Expected};
 pub use quipu_client::{End, ErrorCode, Start, TimestampMs};

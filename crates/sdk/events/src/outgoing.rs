@@ -63,14 +63,19 @@ impl Outgoing {
         self.key.as_ref().map_or(0, Bytes::len) + self.data.len()
     }
 
+    /// The event's key, or else its tenant.
+    pub(crate) fn record_key(&self) -> Option<Bytes> {
+        self.key.clone().or_else(|| self.envelope.tenant.clone())
+    }
+
     /// The id and the record, as published to `topic` by the service `source`.
     pub(crate) fn into_record(
         self,
         topic: &str,
         source: &str,
     ) -> Result<(EventId, NewRecord), BusError> {
-        let Self { envelope, headers, key, data, .. } = self;
-        let key = key.or_else(|| envelope.tenant.clone());
+        let key = self.record_key();
+        let Self { envelope, headers, data, .. } = self;
         let mut record =
             envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
         record.headers.extend(headers);

@@ -254,9 +254,15 @@ fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::Grou
         committed_at_ms: committed.map(|it| it.committed_at.get()),
         log_start: log.map(|log| log.log_start()),
         end: log.map(|log| log.high_watermark()),
-        lag: log.map(|log| log.high_watermark().saturating_sub(position.max(log.log_start()))),
+        lag: log.map(|log| lag(log, position)),
         lag_ms: log.map(|log| lag_ms(log, position)),
     }
+}
+
+/// The number of offsets from the first unread record on, or 0 if only markers are unread.
+fn lag(log: &Partition, position: u64) -> u64 {
+    let Some((offset, _)) = log.find(position, TimestampMs::new(0)) else { return 0 };
+    log.high_watermark() - offset
 }
 
 /// The age of the first record from `position` on, or 0 if there is none.

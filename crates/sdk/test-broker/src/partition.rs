@@ -1,13 +1,16 @@
 //! One partition: its batches, and the sequences of its idempotent producers.
 
+mod jobs;
+
 use std::collections::{BTreeMap, VecDeque};
 
-use quipu_delivery::{Command, Queues, Reply};
+use quipu_delivery::{Command, MemoryIndex, Queues, Reply, Waiting};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{
-    ErrorCode, LeaderEpoch, Offset, ProducerId, Progress, QueueId, Sequence, TimestampMs, limits,
+    ErrorCode, LeaderEpoch, Offset, ProducerId, QueueId, Sequence, TimestampMs, limits,
 };
 
+pub(crate) use self::jobs::subject;
 use crate::refusal::{Refusal, Result};
 
 #[derive(Debug, Default)]
@@ -19,6 +22,10 @@ pub(crate) struct Partition {
     /// The headers of each producer's most recent batches, all of one producer epoch.
     producers: BTreeMap<ProducerId, VecDeque<BatchHeader>>,
     pub(crate) queues: Queues,
+    /// It catches up with the log before each job, and is never pruned.
+    index: MemoryIndex,
+    /// The result of the last census.
+    waiting: BTreeMap<QueueId, Waiting>,
     /// The records of each stream of a store, including those below the log start.
     pub(crate) streams: BTreeMap<String, Vec<(Offset, Record)>>,
 }
@@ -58,11 +65,7 @@ impl Partition {
             return Ok(Appended { header, is_duplicate: true });
         }
 
-        let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));
-        let bytes = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
-        let stored = ValidatedBatch::parse(bytes.into()).expect("the checksum omits the prefix");
-        let header = *stored.header();
-
+        let header = self.store(batch);
         if header.is_idempotent() {
             let recent_headers = self.producers.entry(header.producer_id).or_default();
             recent_headers.retain(|earlier| earlier.producer_epoch == header.producer_epoch);
@@ -71,10 +74,19 @@ impl Partition {
             }
             recent_headers.push_back(header);
         }
+        Ok(Appended { header, is_duplicate: false })
+    }
+
+    /// Stores a batch at the high watermark, and returns its header there.
+    fn store(&mut self, batch: &ValidatedBatch) -> BatchHeader {
+        let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));
+        let bytes = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
+        let stored = ValidatedBatch::parse(bytes.into()).expect("the checksum omits the prefix");
+        let header = *stored.header();
 
         self.high_watermark = header.end_offset().get();
         self.batches.push(stored);
-        Ok(Appended { header, is_duplicate: false })
+        header
     }
 
     /// Applies the rules of `quipu-partition`. Returns the header of the stored batch if `new` is a
@@ -145,18 +157,12 @@ impl Partition {
     /// The retained records from `offset` on.
     pub(crate) fn records(&self, offset: Offset) -> impl Iterator<Item = (Offset, Record)> {
         let offset = offset.get().max(self.log_start);
-        let records = self.batches[self.batches_below(offset)..].iter().flat_map(|batch| {
+        let batches = self.batches[self.batches_below(offset)..].iter();
+        let records = batches.filter(|batch| batch.header().has_records()).flat_map(|batch| {
             let records = quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX);
             records.expect("the batch was decompressed before it was stored").flatten()
         });
         records.skip_while(move |(at, _)| at.get() < offset)
-    }
-
-    pub(crate) fn record(&self, offset: Offset) -> Result<Record> {
-        match self.records(offset).next() {
-            Some((first_offset, record)) if first_offset == offset => Ok(record),
-            _ => Err(self.out_of_range(offset.get())),
-        }
     }
 
     /// The retained records of a stream.
@@ -166,8 +172,12 @@ impl Partition {
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
-        let log = Progress::new(Offset::new(self.log_start), Offset::new(self.high_watermark));
-        self.queues.apply(command, log)
+        let log = self.progress();
+        let applied = self.queues.apply(command, log);
+        if let Some(marker) = &applied.marker {
+            self.store(&ValidatedBatch::queue_marker(marker.now, &marker.payload));
+        }
+        applied.reply
     }
 
     /// The lowest floor and its queue, if [`Self::trim`] would pass it.
@@ -195,7 +205,7 @@ impl Partition {
         self.batches.partition_point(|batch| batch.header().end_offset().get() <= offset)
     }
 
-    fn out_of_range(&self, offset: u64) -> Refusal {
+    pub(crate) fn out_of_range(&self, offset: u64) -> Refusal {
         let start = self.log_start;
         let end = self.high_watermark;
         let message = format!("offset {offset} is outside of {start} to {end}");

@@ -1,12 +1,14 @@
 //! The administration of queues.
 
+pub(crate) mod cancel;
 pub(crate) mod records;
+pub(crate) mod revise;
 
 use std::collections::BTreeMap;
 
 use quipu_proto::v1;
+use quipu_types::TimestampMs;
 use quipu_types::queue::{QueueChange, QueueError, QueueId, QueueRecord, QueueTopic};
-use quipu_types::{Offset, TimestampMs};
 
 use crate::partition::Partition;
 use crate::refusal::Result;
@@ -38,16 +40,6 @@ pub(crate) fn alter(
     let alter = QueueChange::Alter { settings: request.settings };
     let queue = change(state, &request.topic, &request.name, &alter, request.validate_only)?;
     Ok(v1::AlterQueueResponse { queue, error: None })
-}
-
-pub(crate) fn reset(
-    state: &mut State,
-    request: v1::ResetQueueRequest,
-) -> Result<v1::ResetQueueResponse> {
-    let (id, starts) = new_start(state, &request.topic, request.start_offsets)?;
-    let reset = QueueChange::Reset { id, starts };
-    let queue = change(state, &request.topic, &request.name, &reset, request.validate_only)?;
-    Ok(v1::ResetQueueResponse { queue, error: None })
 }
 
 pub(crate) fn delete(
@@ -95,6 +87,10 @@ fn change(
         &mut deleted,
         name,
     )?;
+
+    if matches!(change, QueueChange::Alter { .. }) || !topic.queues.contains_key(name) {
+        topic.config.lifetime().check_change(change)?;
+    }
 
     let changed_queue = queues.get(name).map(|queue| definition(NamedQueue { topic, name, queue }));
     if !validate_only {
@@ -145,9 +141,10 @@ pub(crate) fn list(
 }
 
 pub(crate) fn describe(
-    state: &State,
+    state: &mut State,
     request: v1::DescribeQueuesRequest,
 ) -> Result<v1::DescribeQueuesResponse> {
+    state.take_census();
     let entries_max =
         if request.topic.is_empty() || request.name.is_empty() { 0 } else { OLDEST_MAX };
     let now = state.clock.now();
@@ -172,8 +169,7 @@ fn describe_partition(
     now: TimestampMs,
     entries_max: usize,
 ) -> Option<v1::QueuePartition> {
-    let end = Offset::new(partition.high_watermark());
-    let summary = partition.queues.describe(id, now, end, usize::MAX)?;
+    let summary = partition.summary(id, now)?;
     let oldest =
         partition.queues.get(id)?.entries(now).take(entries_max).map(|entry| v1::QueueEntry {
             offset: entry.offset.get(),
@@ -188,6 +184,7 @@ fn describe_partition(
         queue_id: id.get(),
         partition: index,
         cursor: summary.cursor.get(),
+        floor: summary.floor.get(),
         backlog: summary.backlog,
         ready: summary.ready,
         locked: summary.locked,
@@ -197,11 +194,16 @@ fn describe_partition(
         unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
+        is_refilling: summary.is_refilling,
         awaits_transaction: false,
         held_bytes: 0,
         hold_ends_in_ms: None,
         is_hold_urgent: false,
         oldest_ready_ms: summary.oldest_ready_ms,
+        unsettled_age_ms: summary.unsettled_age_ms,
+        parked_keys: summary.parked_keys,
+        is_counting: false,
+        is_loss_recent: summary.lost > 0,
         idle_ms: None,
         oldest: oldest.collect(),
     })

@@ -35,7 +35,10 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Admin/DescribeTopics" => call.unary(|state, request| Ok(state.topics.describe(request))),
         "Admin/AddPartitions" => call.unary(|state, request| state.topics.grow(request)),
         "Admin/DeleteTopic" => call.unary(|state, request| state.topics.delete(request)),
-        "Admin/DeleteRecords" => call.unary(|state, request| Ok(state.topics.trim(request))),
+        "Admin/DeleteRecords" => call.unary(|state, request| {
+            state.take_census();
+            Ok(state.topics.trim(request))
+        }),
         "Log/InitProducer" => call.unary(|state, _: v1::InitProducerRequest| {
             state.producer_ids += 1;
             Ok(v1::InitProducerResponse { producer_id: state.producer_ids, ..Default::default() })
@@ -55,14 +58,18 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Groups/DeleteGroup" => call.unary(offsets::delete_group),
         "Queues/Declare" => call.unary(queues::declare),
         "Queues/Alter" => call.unary(queues::alter),
-        "Queues/Reset" => call.unary(queues::reset),
         "Queues/Delete" => call.unary(queues::delete),
         "Queues/List" => call.unary(|state, request| queues::list(state, request)),
-        "Queues/Describe" => call.unary(|state, request| queues::describe(state, request)),
+        "Queues/Describe" => call.unary(queues::describe),
         "Queues/Wait" => call.unary_async(queues::records::wait),
         "Queues/Receive" => call.unary(queues::records::receive),
         "Queues/Settle" => call.unary(queues::records::settle),
-        "Queues/Cancel" => call.unary(queues::records::cancel),
+        "Queues/Cancel" => call.unary(queues::cancel::by_ticket),
+        "Queues/CancelRange" => call.unary(queues::cancel::by_range),
+        "Queues/ListUnsettled" => call.unary(queues::revise::list),
+        "Queues/Revise" => call.unary(queues::revise::revise),
+        "Queues/Reset" => call.unary(queues::revise::reset),
+        "Queues/Purge" => call.unary(queues::revise::purge),
         "Queues/WaitSettled" => call.unary_async(queues::records::wait_settled),
         "Streams/Append" => call.unary(streams::append),
         "Streams/Read" => call.unary(streams::read),

@@ -23,6 +23,16 @@ pub(crate) struct State {
     pub(crate) clock: Clock,
 }
 
+impl State {
+    /// A census scans all delays, so it runs only for the requests that use counts or floors.
+    pub(crate) fn take_census(&mut self) {
+        let now = self.clock.now();
+        self.topics.take_census(now);
+        // The cursors pass a marker that the census has appended.
+        self.topics.admit(now);
+    }
+}
+
 /// The time of queues: the system time at the broker's creation, plus tokio's time since then.
 #[derive(Debug)]
 pub(crate) struct Clock {
@@ -56,13 +66,23 @@ impl Shared {
         read(&self.lock())
     }
 
+    /// Checks the queues for a waiting call, after the delays that have ended are admitted. It wakes
+    /// no other call, because each has its own timer.
+    pub(crate) fn poll<T>(&self, check: impl FnOnce(&mut State, TimestampMs) -> T) -> T {
+        let mut state = self.lock();
+        let now = state.clock.now();
+        state.topics.admit(now);
+        check(&mut state, now)
+    }
+
     /// Runs a request. The work that a node does in the background is done here, so that the broker
-    /// needs no task: sessions expire before the request, and groups and queues follow the topics
-    /// after it.
+    /// needs no task: sessions and delays end before the request, and groups and queues follow the
+    /// topics after it.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.lock();
         let state = &mut *guard;
         state.members.expire_sessions(&state.topics);
+        state.topics.admit(state.clock.now());
 
         let version = state.topics.version();
         let result = change(state);

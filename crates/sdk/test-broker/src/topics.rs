@@ -8,12 +8,12 @@ use quipu_proto::v1;
 use quipu_types::queue::{QueueError, Queues};
 use quipu_types::record::TimestampType;
 use quipu_types::{
-    ErrorCode, InvalidTopicName, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
-    TopicName, limits,
+    ErrorCode, InvalidTopicName, PartitionId, PartitionIndex, TimestampMs, TopicId, TopicName,
+    limits,
 };
 
 use crate::config::Config;
-use crate::partition::Partition;
+use crate::partition::{Partition, subject};
 use crate::refusal::{Refusal, Result};
 
 /// The id of the only node.
@@ -38,8 +38,8 @@ pub(crate) struct Topic {
     pub(crate) partitions: Vec<Partition>,
     pub(crate) queues: Queues,
     pub(crate) deleted_queues: Vec<String>,
-    /// The number of partitions that the topic was created with.
-    partitions_first: u32,
+    /// Each number of partitions that the topic has had, in ascending order.
+    partition_counts: Vec<u32>,
 }
 
 impl Topics {
@@ -80,6 +80,16 @@ impl Topics {
     pub(crate) fn admit(&mut self, now: TimestampMs) {
         for topic in self.by_name.values_mut() {
             topic.admit(now);
+        }
+    }
+
+    pub(crate) fn take_census(&mut self, now: TimestampMs) {
+        for topic in self.by_name.values_mut() {
+            let queues: Vec<_> =
+                topic.queues.iter().map(|(name, queue)| subject(name, queue)).collect();
+            for partition in &mut topic.partitions {
+                partition.take_census(&queues, now);
+            }
         }
     }
 
@@ -159,6 +169,7 @@ impl Topics {
         let id = TopicId::from_bytes(u128::from(self.version + 1).to_be_bytes());
         let partitions = (0..partitions_first).map(|_| Partition::default()).collect();
         let queues = Queues::new();
+        let partition_counts = vec![partitions_first];
         let topic = Topic {
             id,
             name: name.clone(),
@@ -166,7 +177,7 @@ impl Topics {
             partitions,
             queues,
             deleted_queues: Vec::new(),
-            partitions_first,
+            partition_counts,
         };
         let response = v1::CreateTopicResponse { topic: Some(topic.description()), error: None };
 
@@ -213,6 +224,8 @@ impl Topics {
         let description = topic.description();
         if request.validate_only {
             topic.partitions.truncate(partitions_before as usize);
+        } else if total > partitions_before {
+            topic.partition_counts.push(total);
         }
         self.version += 1;
         Ok(v1::AddPartitionsResponse {
@@ -288,19 +301,8 @@ impl Topic {
             let queues = self.queues.values().map(|it| (it.id, it.start(index))).collect();
             partition.apply(&Command::Sync { counter: partition.queues.counter(), queues });
 
-            let end = Offset::new(partition.high_watermark());
             for (name, queue) in &self.queues {
-                while let Some(mut admission) =
-                    partition.queues.admission(queue.id, now, end, usize::MAX)
-                {
-                    for (offset, record) in partition.records(admission.next_offset()) {
-                        admission.push(offset, &record, name, &queue.settings);
-                        if admission.is_complete() {
-                            break;
-                        }
-                    }
-                    partition.apply(&admission.into_command());
-                }
+                partition.admit(subject(name, queue), now);
             }
         }
     }
@@ -316,6 +318,10 @@ impl Topic {
         Err(Refusal::new(ErrorCode::UnknownPartition, message))
     }
 
+    pub(crate) fn partition_counts(&self) -> Vec<u32> {
+        self.partition_counts.clone()
+    }
+
     fn metadata(&self) -> v1::TopicMetadata {
         let partition =
             v1::PartitionMetadata { leader_node: Some(NODE), replica_nodes: vec![NODE] };
@@ -325,7 +331,7 @@ impl Topic {
             partitions: vec![partition; self.partitions.len()],
             max_batch_bytes: u32::try_from(self.config.batch_bytes_max).unwrap_or(u32::MAX),
             error: None,
-            partitions_first: self.partitions_first,
+            partitions_first: self.partition_counts[0],
             requires_keys: self.config.requires_keys,
             is_store: self.config.is_store,
             // The setting is accepted, but this broker does not validate.

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use quipu_client::queue::{DUE_HEADER, Ticket};
+use quipu_client::queue::Ticket;
 use quipu_client::{
     Error, ErrorCode, NewRecord, Record, Result, TimestampMs, TraceContext, framework,
 };
+use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -40,6 +41,12 @@ pub(crate) enum MissingDefinition {
     Reject,
     /// Use a definition without steps, which is enough to show or terminate the instance.
     Accept,
+}
+
+/// The field that a delayed task has in addition to those of [`Scheduled`].
+#[derive(Deserialize)]
+struct DelayedTask {
+    ticket: Ticket,
 }
 
 impl History {
@@ -161,7 +168,7 @@ impl Flow {
     ) -> Result<()> {
         let mut records = Vec::new();
         for stored in &decision.events {
-            let mut record = NewRecord::new(self.store(), json!(stored).to_string());
+            let mut record = self.record_of(&history.key, stored);
             if records.is_empty()
                 && let Some(id) = first_id
             {
@@ -169,9 +176,6 @@ impl Flow {
             }
             if let Some(tenant) = &history.tenant {
                 record = record.header(TENANT_HEADER, tenant);
-            }
-            if let FlowEvent::Task(Scheduled { due: Some(due), .. }) = stored.event {
-                record = record.header(DUE_HEADER, due.to_string());
             }
             let record = record.trace_context(&history.context);
             records.push(self.with_envelope(record, &stored.event.name())?);
@@ -183,6 +187,19 @@ impl Flow {
         Ok(())
     }
 
+    /// The record of an event of the instance `key`. A delayed task contains its ticket, so that
+    /// any later writer can cancel it.
+    fn record_of(&self, key: &str, stored: &Stored) -> NewRecord {
+        let mut value = json!(stored);
+        let mut headers = Vec::new();
+        if let FlowEvent::Task(Scheduled { due: Some(due), .. }) = stored.event {
+            let ticket = Ticket::new(&NewRecord::new(self.store(), "").key(key.to_owned()), due);
+            value["ticket"] = json!(ticket);
+            headers.extend(ticket.headers());
+        }
+        NewRecord { headers, ..NewRecord::new(self.store(), value.to_string()) }
+    }
+
     /// Cancels the delayed tasks that are no longer awaited. If that fails, a worker acks them when
     /// they are due.
     async fn cancel_obsolete_tasks(&self, history: &History, decision: &Decision) {
@@ -190,10 +207,10 @@ impl Flow {
         for task in history.progress.awaited_tasks() {
             if !awaited.contains(&task)
                 && history.progress.tasks[&task].scheduled.due > Some(decision.now)
-                && let Ok(store) = framework::topic(self.client(), self.store()).await
+                && let Ok(DelayedTask { mut ticket }) = decode(history.record(task))
             {
-                let Record { topic, partition, offset, .. } = history.record(task).clone();
-                let ticket = Ticket { topic, topic_id: store.id, partition, offset };
+                // The store may have been restored under another name.
+                ticket.topic = Arc::clone(&history.record(task).topic);
                 drop(self.client().queues().cancel(&ticket).await);
             }
         }

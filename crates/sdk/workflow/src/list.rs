@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use futures::future::try_join_all;
-use quipu_client::{Result, Start, TimestampMs};
+use quipu_client::{OutOfRange, Result, Start, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::event::{FlowState, TENANT_HEADER, decode};
@@ -79,9 +79,9 @@ impl Flow {
         if filter.is_unfinished && filter.since.is_none() {
             // The start offsets only save work. If they cannot be found, for example without the
             // permission to describe the queues, reading the whole store gives an equal result.
-            reader = reader.start_offsets(
-                self.call(self.oldest_unsettled_offsets()).await.unwrap_or_default(),
-            );
+            let floors = self.call(self.oldest_unsettled_offsets()).await.unwrap_or_default();
+            // After a trim, a floor can be below the log start until the queue has counted its losses.
+            reader = reader.start_offsets(floors).on_out_of_range(OutOfRange::Earliest);
         }
         let mut reader = self.call(reader.open()).await?;
 
@@ -147,10 +147,8 @@ impl Flow {
                 return Ok(BTreeMap::new());
             }
             for partition in queue.partitions {
-                let offset =
-                    partition.oldest.iter().map(|it| it.offset).fold(partition.cursor, u64::min);
-                let start = start_offsets.entry(partition.partition).or_insert(offset);
-                *start = offset.min(*start);
+                let start = start_offsets.entry(partition.partition).or_insert(partition.floor);
+                *start = partition.floor.min(*start);
             }
         }
         Ok(start_offsets)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use parking_lot::Mutex;
-use quipu_client::queue::{Locked, Receipt};
+use quipu_client::queue::{Delayed, Locked, Receipt};
 use quipu_client::{ErrorCode, Start};
 use quipu_events::Bus;
 use quipu_worker::DeadLetterWriter;
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::FlowState::{Compensated, CompensationFailed, Completed, Failed, Terminated};
+use crate::definition::TIMER;
 use crate::event::ID_HEADER;
 use crate::flow::CONFLICT_PAUSE;
 use crate::history::MissingDefinition;
@@ -258,7 +259,7 @@ async fn an_instance_says_why_it_waits_and_a_day_without_workers_uses_no_attempt
     flow.terminate("2").await?;
     queues.settle_one(receipt.defer(DAY)).await?;
     assert_eq!(test.reason("1").await?, WaitReason::Deferred);
-    queues.reset(flow.store(), &flow.queue("a"), Start::Latest).await?;
+    queues.purge(flow.store(), &flow.queue("a"), Delayed::Keep).await?;
     assert_eq!(test.reason("1").await?, WaitReason::Lost);
     queues.reset(flow.store(), &flow.queue("a"), Start::Earliest).await?;
     test.ends(Completed, "a").await
@@ -288,6 +289,23 @@ async fn a_signal_is_kept_if_early_and_fails_its_step_if_late() -> Result<()> {
         test.ends(state, calls).await?;
         assert_eq!(begun.elapsed().as_secs(), days * DAY.as_secs());
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_obsolete_timer_is_withdrawn_and_a_reset_does_not_return_it() -> Result<()> {
+    let test = Test::start("steps: [{id: a, signal: go, timeout: 1h}]", json!({})).await?;
+    let flow = &test.flow;
+    flow.start(&()).key("2").await?;
+    assert_eq!(test.unsettled().await?, 2);
+
+    flow.signal("1", "go", ()).await?;
+    assert_eq!(test.unsettled().await?, 1);
+
+    flow.client().queues().reset(flow.store(), &flow.queue(TIMER), Start::Earliest).await?;
+    sleep(DAY).await;
+    assert_eq!(test.unsettled().await?, 1);
+    assert_eq!(test.receive(TIMER).await?.record.key.unwrap(), "2");
     Ok(())
 }
 

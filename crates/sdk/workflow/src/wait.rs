@@ -3,7 +3,7 @@
 use std::fmt;
 
 use futures::future::join_all;
-use quipu_client::queue::{Handling, QueueDescription, QueueEntryState};
+use quipu_client::queue::{DUE_HEADER, Handling, QueueDescription, QueueEntryState};
 use quipu_client::{Record, Result, TimestampMs};
 use serde::Serialize;
 
@@ -137,7 +137,8 @@ impl Flow {
         {
             let text = format!(
                 "the task has left its queue without a result: deliver it again with \
-                 `quipu queue reset {name} --topic {store} --to start`"
+                 `quipu queue reset {name} --topic {store} --to start`; if it was dropped, delete \
+                 that queue and restart a worker"
             );
             return Ok((WaitReason::Lost, text));
         }
@@ -171,10 +172,12 @@ fn explain_unsettled(
     task: &Record,
 ) -> Option<(WaitReason, String)> {
     let partition = queue.partitions.iter().find(|it| it.partition == task.partition)?;
-    let is_admitted = task.offset < partition.cursor;
+    let entry = partition.oldest.iter().find(|it| it.offset == task.offset);
+    // The cursor passes a delayed task without admitting it.
+    let has_no_delay = task.header(DUE_HEADER).is_none();
+    let is_admitted = entry.is_some() || (has_no_delay && task.offset < partition.cursor);
     // A description lists only the oldest entries. The state of a task that is not among them is
     // still known if the counts of all other states are 0.
-    let entry = partition.oldest.iter().find(|it| it.offset == task.offset);
     let has_state = |state: QueueEntryState, count_in_other_states: u64| match entry {
         Some(entry) => entry.state() == state,
         None => is_admitted && count_in_other_states == 0,
@@ -195,7 +198,7 @@ fn explain_unsettled(
         (WaitReason::Deferred, format!("a worker has deferred {action}: see its log"))
     } else if partition.is_full && !is_admitted {
         let name = &queue.queue.name;
-        (WaitReason::QueueFull, format!("queue {name} is full until earlier tasks or timers end"))
+        (WaitReason::QueueFull, format!("queue {name} is full until earlier tasks end"))
     } else if locked > 0 {
         let text =
             format!("the workers of {action} are busy with {locked} task(s), and {waiting} wait");
@@ -205,4 +208,25 @@ fn explain_unsettled(
     } else {
         return None;
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_events::Bus;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timer_that_is_not_admitted_is_not_reported_as_locked() -> anyhow::Result<()> {
+        let flow = Flow::new(&Bus::memory("test"), "f");
+        flow.apply("flow: f\nsteps: [{id: a, sleep: 1d}]").await?;
+        flow.start(&()).key("1").await?;
+        let history = flow.load("1").await?;
+        let timer = history.records.iter().find(|it| it.header(DUE_HEADER).is_some()).unwrap();
+
+        let queues = flow.client().queues();
+        let queue = queues.describe(Some(flow.store()), Some(&flow.queue(TIMER))).await?.remove(0);
+        assert_eq!(explain_unsettled(&queue, TIMER, timer), None);
+        Ok(())
+    }
 }

@@ -10,6 +10,7 @@ mod approval;
 mod audit;
 mod backup;
 mod browser;
+mod cancel;
 mod cluster;
 mod dead_letters;
 mod erasure;

@@ -33,7 +33,7 @@ pub struct NamedQueue {
     pub record: Arc<QueueRecord>,
 }
 
-/// A random id for a queue that is created or reset.
+/// A random id for a new queue.
 #[must_use]
 pub fn new_id() -> QueueId {
     // The low half of a UUID contains its variant bits, so the id is never zero.
@@ -56,8 +56,7 @@ impl Broker {
             |record| NamedQueue { topic: Arc::clone(&topic), name: name.clone(), record };
 
         let mut record = metadata.preview_queue(topic.id, name, change.clone())?;
-        if let QueueChange::Declare { id, starts, .. } | QueueChange::Reset { id, starts } = change
-        {
+        if let QueueChange::Declare { id, starts, .. } = change {
             // Every worker declares its queue when it starts. If the queue exists, that writes
             // nothing, and succeeds without the metadata group.
             if record.as_ref().is_some_and(|existing| existing.id != *id) {
@@ -65,6 +64,9 @@ impl Broker {
             }
             self.check_starts(&topic, starts, deadline).await?;
         }
+
+        let lifetime = self.image().effective(&topic).lifetime();
+        lifetime.check_change(change)?;
 
         if !is_validate_only {
             record = metadata.change_queue(topic.id, name, change.clone(), deadline).await?;

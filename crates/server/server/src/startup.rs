@@ -249,7 +249,7 @@ pub(crate) async fn start(
 /// Starts the broker, with its queues, its group coordinator and the hosting of its shards.
 fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -> Broker {
     let indexes = Indexes::new(node, IndexLocation::Dir(config.node.data_dir.join("index")));
-    let queues = Queues::new(node);
+    let queues = Queues::new(node, &indexes);
     let groups = Coordinator::new(node, config.storage.group_retention);
     let env = HostingEnv {
         opener: Arc::new(opener),

@@ -21,8 +21,8 @@ const BLOCK_CACHE_BYTES: usize = 8 << 20;
 /// Maximum number of open table files. There are only a few.
 const OPEN_FILES_MAX: i32 = 64;
 /// Size of the block cache of an `IndexTable`. The cache also holds the Bloom filters, so it bounds
-/// the memory of an index of any size.
-const INDEX_CACHE_BYTES: usize = 64 << 20;
+/// the memory of an index of any size: with the two write buffers, to 64 MiB.
+const INDEX_CACHE_BYTES: usize = 32 << 20;
 /// Maximum number of files that an `IndexTable` keeps open. It is enough for 16 GiB, and a larger
 /// index reopens files as needed.
 const INDEX_OPEN_FILES_MAX: i32 = 256;
@@ -138,6 +138,8 @@ impl Engine {
             Self::Rocks(db) => {
                 let mut read_options = ReadOptions::default();
                 read_options.set_iterate_upper_bound(end);
+                // A long scan would fill the cache, and evict the filters that lookups need.
+                read_options.fill_cache(false);
                 let mode = IteratorMode::From(start, Direction::Forward);
                 rows(dir, db.iterator_opt(mode, read_options)).take(rows_max).collect()
             }

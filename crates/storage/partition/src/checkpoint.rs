@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quipu_delivery::Queues;
+use quipu_delivery::{Command, Queues};
 use quipu_segment::LogEnd;
 use quipu_types::limits::{PARTITION_BATCHES_KEPT, PARTITION_PRODUCERS_MAX};
 use quipu_types::record::ValidatedBatch;
@@ -13,6 +13,7 @@ use quipu_types::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, Progress, QueueId, Sequence, TimestampMs,
 };
 
+use crate::floor::Floor;
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
 use crate::transactions::{OpenTransaction, Outcome, Transactions};
@@ -159,6 +160,26 @@ impl PartitionCheckpoint {
         if let Outcome::Marker(_) = outcome {
             self.progress.advance_high_watermark_to(end.plus(1));
         }
+    }
+
+    /// Like [`Self::follow`], for [`crate::Partition::apply_to_queues`].
+    pub fn follow_queues(&mut self, command: &Command) {
+        let applied = Arc::make_mut(&mut self.queues).apply(command, self.progress);
+        if applied.marker.is_some() {
+            self.progress.advance_high_watermark_to(self.progress.high_watermark().plus(1));
+        }
+    }
+
+    /// See [`Floor::of`].
+    #[must_use]
+    pub fn floor(&self, declared: &[(QueueId, Offset)]) -> Option<Floor> {
+        Floor::of(&self.queues, declared, self.progress)
+    }
+
+    /// Like [`Self::follow`], for [`crate::Partition::apply_trim`].
+    pub fn follow_trim(&mut self, to: Offset) {
+        self.progress.advance_log_start_to(to);
+        Arc::make_mut(&mut self.queues).trim(self.progress.log_start());
     }
 
     /// Ends every open transaction. Returns their markers as stored batches, which must be appended

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quipu_delivery::{Command, Queues, Reply};
+use quipu_delivery::{Applied, Command, Marker, Queues, Reply};
 use quipu_disk::Disk;
 use quipu_segment::{Config, Flush, LogEnd, OpenError, SegmentLog};
 use quipu_types::record::ValidatedBatch;
@@ -270,11 +270,23 @@ impl Partition {
         let outcome = Arc::make_mut(&mut self.transactions).apply(command, end, now);
         let is_accepted = !matches!(outcome, Outcome::Rejected);
         if let Outcome::Marker(marker) = outcome {
-            self.log.append(end, epoch, &marker, marker.header().max_timestamp)?;
-            self.progress.advance_high_watermark_to(end.plus(1));
+            self.append_marker(epoch, &marker)?;
         }
         self.is_dirty = true;
         Ok(is_accepted)
+    }
+
+    /// Appends a marker. The producer table and the slots of streams do not record it.
+    fn append_marker(
+        &mut self,
+        epoch: LeaderEpoch,
+        marker: &ValidatedBatch,
+    ) -> Result<(), StorageError> {
+        let end = self.progress.high_watermark();
+        self.log.append(end, epoch, marker, marker.header().max_timestamp)?;
+        self.progress.advance_high_watermark_to(end.plus(1));
+        debug_assert_eq!(self.progress.high_watermark(), self.log.end().next, "offsets are dense");
+        Ok(())
     }
 
     /// See [`Floor::of`].
@@ -299,13 +311,27 @@ impl Partition {
         Ok(self.progress)
     }
 
-    /// Applies a committed command to the partition's queues. Readers see the result immediately.
-    pub fn apply_to_queues(&mut self, command: &Command) -> Reply {
-        let mut reply = Reply::Done;
+    /// Applies a committed command to the partition's queues, which may append a marker.
+    ///
+    /// Readers see the queues immediately, but the marker only after the next [`Self::publish`].
+    ///
+    /// # Errors
+    /// [`StorageError`], fatal.
+    pub fn apply_to_queues(
+        &mut self,
+        epoch: LeaderEpoch,
+        command: &Command,
+    ) -> Result<Reply, StorageError> {
+        let mut applied = Applied { reply: Reply::Done, marker: None };
         self.queues
-            .send_modify(|queues| reply = Arc::make_mut(queues).apply(command, self.progress));
+            .send_modify(|queues| applied = Arc::make_mut(queues).apply(command, self.progress));
         self.is_dirty = true;
-        reply
+
+        if let Some(Marker { now, payload }) = &applied.marker {
+            debug_assert!(command.may_append(), "the shard publishes only after such a command");
+            self.append_marker(epoch, &ValidatedBatch::queue_marker(*now, payload))?;
+        }
+        Ok(applied.reply)
     }
 
     /// Seals the active segment. Every replica that applies this command gets a segment boundary at

@@ -10,8 +10,9 @@
 //!   are the applications; `member_slot` kills, suspends and disconnects members; `tap` records
 //!   offset commits.
 //! - There is no metadata group, and the simulator issues the producer ids. In every fourth seed,
-//!   `controller` declares and resets queues and moves partitions, the nodes learn of that late,
-//!   and `receiver` is a further application. In every eighth seed, `stream_client` uses a store
+//!   `controller` declares and recreates queues and moves partitions, the nodes learn of that late,
+//!   and `receiver` is a further application. Half of these seeds add hot keys, delays,
+//!   cancellations and an `operator`. In every eighth seed, `stream_client` uses a store
 //!   whose partitions move.
 //! - The checker consists of the modules `checker`, which holds its state, and `rules`. It runs when
 //!   a command is first applied and when a client receives a response, and checks these properties:
@@ -25,6 +26,7 @@
 //!   - An acknowledged commit is not lost.
 //!   - Only eligible records are deleted.
 //!   - Only the last lock settles a record of a queue, and an acked record is not delivered again.
+//!   - A queue delivers no record early, and none that is cancelled or dropped.
 //!   - A partition keeps a queue for as long as the queue exists.
 //!   - The appends, conflicts and reads of each stream are linearizable.
 //!   - At the end of every run, all records are read, committed and acked.
@@ -41,6 +43,7 @@ mod member;
 mod member_slot;
 mod network;
 mod offset_observer;
+mod operator;
 mod plan;
 mod plant;
 mod producer;

@@ -73,7 +73,7 @@ impl Model {
                 found.map_or(Outcome::Misplaced, |found| found.import(*log_start, batch))
             }
             Command::Queue { partition, command } => match self.partition(*partition) {
-                Some(found) => found.change_queues(command),
+                Some(found) => found.change_queues(id.term, command),
                 None => Outcome::UnknownPartition,
             },
             Command::Transaction { .. } => unreachable!("no simulated client has transactions"),

@@ -126,6 +126,17 @@ groups:
           description: 'A record in queue {{ $labels.queue }} of topic {{ $labels.topic }} has been ready for {{ $value | humanizeDuration }}, and no receiver has taken it.'
           runbook_url: https://quipu.example/docs/runbooks/QueueStalled.md
 
+      - alert: QueueRecordOld
+        expr: max by (cluster, topic, queue) (quipu_queue_unsettled_age_seconds) > 3600
+        for: 5m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Queue {{ $labels.queue }} of {{ $labels.topic }} has an old record'
+          description: 'A record in queue {{ $labels.queue }} of topic {{ $labels.topic }} has been due for {{ $value | humanizeDuration }}, and is not settled.'
+          runbook_url: https://quipu.example/docs/runbooks/QueueRecordOld.md
+
       # A record does not count while it is locked for the next attempt.
       - alert: QueueStuck
         expr: max by (cluster, topic, queue) (max_over_time(quipu_queue_unstored_dead_letters[5m])) > 0
@@ -659,16 +670,19 @@ groups:
           description: 'A rule has failed, or the file is invalid. The log of the process has the cause.'
           runbook_url: https://quipu.example/docs/runbooks/RulesFailing.md
 
-      - alert: StreamIndexBehind
-        expr: sum by (cluster, instance) (quipu_stream_index_lag) > 1000
+      - alert: IndexBehind
+        expr: |
+          sum by (cluster, instance) (quipu_stream_index_lag) > 1000
+          or sum by (cluster, instance) (quipu_delay_index_lag) > 1000000
+          or sum by (cluster, instance) (increase(quipu_index_failures_total[5m])) > 0
         for: 10m
         labels:
           severity: warning
           component: quipu
         annotations:
-          summary: 'The index of streams on {{ $labels.instance }} is behind'
-          description: 'Appends and reads wait or fail in the partitions that this node leads and has not indexed.'
-          runbook_url: https://quipu.example/docs/runbooks/StreamIndexBehind.md
+          summary: 'An index on {{ $labels.instance }} is behind'
+          description: 'Streams and delayed records wait in the partitions that this node leads and has not indexed.'
+          runbook_url: https://quipu.example/docs/runbooks/IndexBehind.md
 
   # For clusters with a canary, which publishes events and reads them back.
   - name: quipu.canary

@@ -26,7 +26,7 @@ async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gap
     client.queues().declare(NewQueue::new("fees", "q")).await?;
     publish(&client, "fees", 0..5).await?;
     client.admin().commit_offsets("g", [("fees", 0, 5)]).await?;
-    client.admin().delete_records("fees", 0, None).await?;
+    client.admin().force_delete_records("fees", 0, None).await?;
     client.admin().create_topic(NewTopic::new("fees.dlq")).await?;
     publish(&client, "fees.dlq", 0..2).await?;
     client.admin().commit_offsets("quipu.dlq", [("fees.dlq", 0, 0)]).await?;

@@ -23,7 +23,7 @@ fn programs() -> Option<PathBuf> {
 }
 
 /// Whether no server is installed. If so, the calling test is reported as not run.
-pub(super) fn skips_without_server() -> bool {
+pub(crate) fn skips_without_server() -> bool {
     let is_missing = programs().is_none();
     if is_missing {
         not_run("PostgreSQL is not installed: run `apt-get install postgresql`");
@@ -37,15 +37,15 @@ pub(super) async fn connect(url: &str) -> Result<Client> {
     Ok(client)
 }
 
-pub(super) struct Postgres {
-    pub(super) url: String,
+pub(crate) struct Postgres {
+    pub(crate) url: String,
     pub(super) port: u16,
     server: Option<Child>,
     dir: tempfile::TempDir,
 }
 
 impl Postgres {
-    pub(super) async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         // Another user may be unable to enter `$TMPDIR`.
         let dir = tempfile::Builder::new().prefix("quipu-postgresql-").tempdir_in("/tmp")?;
         std::os::unix::fs::chown(&dir, geteuid().is_root().then_some(UNPRIVILEGED), None)?;
@@ -101,16 +101,16 @@ impl Postgres {
         }
     }
 
-    pub(super) async fn session(&self) -> Result<Client> {
+    pub(crate) async fn session(&self) -> Result<Client> {
         connect(&self.url).await
     }
 
-    pub(super) async fn execute(&self, sql: &str) -> Result<()> {
+    pub(crate) async fn execute(&self, sql: &str) -> Result<()> {
         Ok(self.session().await?.batch_execute(sql).await?)
     }
 
     /// Waits until a query returns the value `expected`.
-    pub(super) async fn shows(&self, query: &str, expected: &str) -> Result<()> {
+    pub(crate) async fn shows(&self, query: &str, expected: &str) -> Result<()> {
         let (session, sql) = (self.session().await?, format!("SELECT ({query})::text"));
         until(query, WAIT, async || {
             let found: Option<String> = session.query_one(&sql, &[]).await?.get(0);

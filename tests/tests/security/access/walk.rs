@@ -100,7 +100,7 @@ fn of_transactions(id: &Bytes, producer: Option<v1::TransactionalProducer>) -> V
     ]
 }
 
-/// The queue is reset and deleted last.
+/// The queue is deleted last.
 fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
     const RECEIVE: &[&str] = &["join:billing", "subscribe:fees"];
     const RESET: &[&str] = &["reset:billing", "subscribe:fees"];
@@ -109,8 +109,24 @@ fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
             v1::$request { topic: TOPIC.into(), name: GROUP.into(), ..<_>::default() }
         };
     }
-    let cancel = v1::CancelDelayedRequest { topic_id: queue.topic_id.clone(), ..<_>::default() };
+    let cancel = v1::CancelDelayedRequest {
+        topic_id: queue.topic_id.clone(),
+        secret: vec![0; 16].into(),
+        ..<_>::default()
+    };
+    let cancel_range = v1::CancelRangeRequest {
+        topic_id: queue.topic_id.clone(),
+        end_offset: 1,
+        ..<_>::default()
+    };
     let settled = v1::WaitSettledRequest { queue: Some(queue.clone()), ..<_>::default() };
+    macro_rules! by_id {
+        ($request:ident) => {
+            v1::$request { queue: Some(queue.clone()), ..<_>::default() }
+        };
+    }
+    let verb = v1::revise_queue_request::Verb::Run.into();
+    let run = v1::ReviseQueueRequest { verb, offsets: vec![0], ..by_id!(ReviseQueueRequest) };
     vec![
         guarded(RECEIVE, named!(DeclareQueueRequest)),
         guarded(&["describe:fees"], named!(ListQueuesRequest)),
@@ -121,9 +137,14 @@ fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
         guarded(RECEIVE, requests::receive(queue)),
         guarded(RECEIVE, requests::settle(queue, &<_>::default(), v1::settlement::Verdict::Ack)),
         guarded(&["publish:fees"], cancel),
+        guarded(&["delete:fees"], cancel_range),
         guarded(&["publish:fees"], settled),
         guarded(RESET, named!(AlterQueueRequest)),
-        guarded(RESET, named!(ResetQueueRequest)),
+        guarded(RECEIVE, by_id!(ListUnsettledRequest)),
+        guarded(RESET, run),
+        guarded(RESET, by_id!(ResetQueueRequest)),
+        guarded(RESET, v1::PurgeQueueRequest { validate_only: true, ..by_id!(PurgeQueueRequest) }),
+        guarded(RESET, by_id!(PurgeQueueRequest)),
         guarded(&["forget:billing", "describe:fees"], named!(DeleteQueueRequest)),
     ]
 }

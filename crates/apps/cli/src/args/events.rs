@@ -114,6 +114,9 @@ pub struct ReplayArgs {
     /// Continue a copy that was interrupted, at the token that it printed.
     #[arg(long, value_name = "TOKEN", requires = "to_topic")]
     pub resume: Option<quipu_insight::extent::Cursor>,
+    /// Also copy delayed events. The target's queues deliver them even if they are cancelled.
+    #[arg(long, requires = "to_topic")]
+    pub delayed: bool,
     /// Count the events without copying them.
     #[arg(long, requires = "to_topic")]
     pub dry_run: bool,

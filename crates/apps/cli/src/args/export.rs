@@ -49,6 +49,10 @@ pub struct ImportArgs {
     /// Import records even if they are older than the topic's retention-time, and will be deleted.
     #[arg(long)]
     pub ignore_retention: bool,
+    /// Import events that have a due time. A file has no cancellations, so queues may deliver
+    /// events that were cancelled.
+    #[arg(long)]
+    pub delayed: bool,
     /// Only check the file against the topic.
     #[arg(long)]
     pub dry_run: bool,

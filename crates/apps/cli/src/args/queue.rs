@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
+use quipu_types::queue::EntryState;
 
 /// `quipu queue …`.
 #[derive(Debug, Subcommand)]
@@ -59,24 +60,76 @@ pub enum QueueVerb {
     /// partition was not reported.
     #[command(after_help = "Example:\n  quipu queue describe reviews")]
     Describe(QueueName),
-    /// Starts a queue again at another position.
+    /// Lists the unsettled records of a queue, by partition and offset.
     ///
-    /// It forgets its locks, acks and cancellations.
+    /// With -o raw, only their positions are printed.
+    #[command(after_help = "Examples:\n  quipu queue records mail --key north --state blocked\n  \
+        quipu queue records mail 0@100.. -n 1000 -o json")]
+    Records {
+        #[command(flatten)]
+        records: QueueRecords,
+        /// Stop after this many records.
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
+        count: usize,
+    },
+    /// Removes records from a queue without handling them. They stay in the topic.
+    ///
+    /// A reset does not deliver them again. Exits with code 6 if records stay because they are
+    /// locked.
+    #[command(after_help = "Examples:\n  quipu queue drop mail 0@42\n  \
+        quipu queue drop mail 0@100..9000 --key north --dry-run")]
+    Drop(QueueRemoval),
+    /// Moves records from a queue to its dead-letter topic. No receiver needs to run.
+    ///
+    /// An interruption loses no record. Exits with code 6 if records stay because they are locked.
+    #[command(after_help = "Examples:\n  quipu queue dead-letter mail 0@42 --locked\n  \
+        quipu queue dead-letter mail --state retrying --reason 'the tenant has left'")]
+    DeadLetter {
+        #[command(flatten)]
+        removal: QueueRemoval,
+        /// The error message of the dead letters.
+        #[arg(long, default_value = "an operator removed the event from its queue")]
+        reason: String,
+    },
+    /// Ends the delay or the pause of records, so that they are delivered now.
+    ///
+    /// A record never overtakes an earlier one of its key, and a later cancel does not recall it.
+    #[command(after_help = "Examples:\n  quipu queue run reminders 0@42\n  \
+        quipu queue run mail --state retrying    retry now, after an outage")]
+    Run {
+        #[command(flatten)]
+        records: QueueRecords,
+        #[command(flatten)]
+        consent: QueueConsent,
+    },
+    /// Drops all records of a queue that are due. They stay in the topic.
+    ///
+    /// This includes locked records, but not those that are published after the counts are shown.
+    #[command(after_help = "Examples:\n  quipu queue purge mail --dry-run\n  \
+        quipu queue purge reminders --delayed")]
+    Purge {
+        #[command(flatten)]
+        queue: QueueName,
+        /// Also drop the records that are not due yet.
+        #[arg(long)]
+        delayed: bool,
+        #[command(flatten)]
+        consent: QueueConsent,
+    },
+    /// Delivers the settled records from a position on again.
+    ///
+    /// It discards nothing, and does not deliver records that were cancelled or dropped.
     #[command(after_help = "Examples:\n  quipu queue reset reviews --to @-1h --dry-run\n  \
-        quipu queue reset reviews --to end    skip all unsettled records")]
+        quipu queue reset reviews --to start")]
     Reset {
         #[command(flatten)]
         queue: QueueName,
-        /// The new start in each partition: start, end, an offset (42), its last n records (-10), a
-        /// time (@2026-01-01T00:00Z) or a relative time (@-1h).
+        /// The first record to replay in each partition: start, an offset (42), its last n records
+        /// (-10), a time (@2026-01-01T00:00Z) or a relative time (@-1h).
         #[arg(long, allow_hyphen_values = true, value_name = "POSITION")]
         to: String,
-        /// Show the effect and change nothing.
-        #[arg(long)]
-        dry_run: bool,
-        /// Do not ask for confirmation.
-        #[arg(long, short)]
-        yes: bool,
+        #[command(flatten)]
+        consent: QueueConsent,
     },
     /// Deletes a queue. Its records stay in the topic.
     ///
@@ -95,9 +148,12 @@ pub enum QueueVerb {
     #[command(after_help = "Example:\n  ticket=$(quipu pub reminders '{}' --after 72h -o raw)\n  \
         quipu queue cancel $ticket")]
     Cancel {
-        /// The ticket that `quipu pub` printed for --after or --at, or the event's position
-        /// TOPIC/PARTITION@OFFSET.
+        /// The ticket that `quipu pub` printed for --after or --at. With the permission delete, also
+        /// a position such as fees/0@42, or a range such as fees/0@100..9000, which excludes its end.
         ticket: String,
+        /// Do not ask for confirmation of a range.
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -109,6 +165,76 @@ pub struct QueueName {
     /// Its topic. Required only if several topics have a queue with this name.
     #[arg(long)]
     pub topic: Option<String>,
+}
+
+/// The unsettled records of a queue that match all of the given conditions.
+#[derive(Debug, Args)]
+pub struct QueueRecords {
+    #[command(flatten)]
+    pub queue: QueueName,
+    /// Only these records, by partition and offset: 0@42, 0@100..9000 (without 9000) or 0@100..
+    /// (to the end).
+    #[arg(value_name = "POSITION")]
+    pub positions: Vec<String>,
+    /// Only the records with this key.
+    #[arg(long, short)]
+    pub key: Option<String>,
+    /// Only the records in this state.
+    #[arg(long, value_enum)]
+    pub state: Option<QueueRecordState>,
+}
+
+/// The values of `--state`.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum QueueRecordState {
+    /// In the log, behind the ready records.
+    Backlog,
+    /// Waiting for a receiver.
+    Ready,
+    /// Held by a receiver.
+    Locked,
+    /// Not due yet.
+    Delayed,
+    /// Waiting for the end of a pause.
+    Retrying,
+    /// Behind an earlier record with the same key.
+    Blocked,
+}
+
+impl From<QueueRecordState> for EntryState {
+    fn from(state: QueueRecordState) -> Self {
+        match state {
+            QueueRecordState::Backlog => Self::Backlog,
+            QueueRecordState::Ready => Self::Ready,
+            QueueRecordState::Locked => Self::Locked,
+            QueueRecordState::Delayed => Self::Delayed,
+            QueueRecordState::Retrying => Self::Retrying,
+            QueueRecordState::Blocked => Self::Blocked,
+        }
+    }
+}
+
+/// The records to drop or to dead-letter.
+#[derive(Debug, Args)]
+pub struct QueueRemoval {
+    #[command(flatten)]
+    pub records: QueueRecords,
+    /// Also remove the records that a receiver holds. Their handlers are not stopped.
+    #[arg(long)]
+    pub locked: bool,
+    #[command(flatten)]
+    pub consent: QueueConsent,
+}
+
+/// Whether to change the records of a queue after the counts are shown.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct QueueConsent {
+    /// Show the effect and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// The settings that can change.

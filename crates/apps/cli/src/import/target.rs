@@ -6,6 +6,7 @@ use quipu_insight::decode::SchemaKey;
 use quipu_insight::document::{Draft, time};
 use quipu_types::dead_letters::limit_for_event;
 use quipu_types::limits::BATCH_BYTES_MAX;
+use quipu_types::queue::Lifetime;
 use quipu_types::record::{BatchBuilder, Record};
 
 use crate::args::{ImportArgs, quoted};
@@ -17,6 +18,9 @@ pub(super) struct Target {
     pub(super) name: String,
     pub(super) partitions: u32,
     requires_keys: bool,
+    /// `--delayed`.
+    allows_delayed: bool,
+    lifetime: Lifetime,
     batch_bytes_max: usize,
     /// Retention deletes records from before this time.
     oldest: Option<TimestampMs>,
@@ -63,6 +67,9 @@ impl Target {
             ));
         }
 
+        let lifetime = Lifetime::from_texts(|key| {
+            config.iter().find(|it| it.key == key).map(|it| it.value.as_str())
+        });
         let now_ms = framework::wall().get();
         let mut oldest = None;
         let mut newest = None;
@@ -79,6 +86,8 @@ impl Target {
             name,
             partitions: topic.partitions(),
             requires_keys: topic.requires_keys,
+            allows_delayed: args.delayed,
+            lifetime,
             batch_bytes_max: start_point::bytes(setting("max-batch-bytes"))
                 .unwrap_or(BATCH_BYTES_MAX),
             oldest,
@@ -118,6 +127,18 @@ impl Target {
 
         let bytes_max = limit_for_event(self.batch_bytes_max, &headers);
         let record = Record { timestamp, key, value, headers };
+        if !self.allows_delayed
+            && let Some(due) = quipu_delivery::due(&record)
+        {
+            bail!(
+                "the record has the due time {}, and the file does not show whether it was \
+                 cancelled: add --delayed to let the queues of {name} deliver it",
+                time(due)
+            );
+        }
+
+        self.lifetime.check_delay(&record, framework::wall())?;
+
         let bytes = BatchBuilder::new(timestamp).size_bytes_with(&record);
         ensure!(
             bytes <= bytes_max,

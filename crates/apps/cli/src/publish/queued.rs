@@ -1,26 +1,20 @@
 //! The flags that need a queue: `--after`, `--at` and `--handled-by`.
 
-use std::time::Duration;
-
 use quipu_client::queue::{Due, Ticket};
-use quipu_client::{Client, Receipt, RecordHeader, TimestampMs, framework};
-use quipu_types::TopicId;
-use quipu_types::queue::{DUE_HEADER, Handling};
+use quipu_client::{Client, NewRecord, TimestampMs, framework};
+use quipu_types::queue::Handling;
 
 use crate::args::PubArgs;
 use crate::exit::{FAILED, Failure, UNAVAILABLE};
-use crate::start_point;
+use crate::{output, start_point};
 
 /// A delay that the topic's queues will obey.
 pub(super) struct Delay {
     client: Client,
     /// The topic that was checked, which is never an alias.
     pub(super) topic: String,
-    topic_id: TopicId,
-    /// `--after`. It starts anew for each line, because the input may be open for a long time.
-    after: Option<Duration>,
-    /// The header for `--at`.
-    fixed_header: RecordHeader,
+    /// `--after` starts anew for each line, because the input may be open for a long time.
+    due: Due,
 }
 
 impl Delay {
@@ -30,24 +24,19 @@ impl Delay {
         let Some(due) = after.map(Due::from).or_else(|| at.map(Due::from)) else { return Ok(None) };
 
         let topic = framework::topic(client, &args.topic).await?;
-        let topic_id = topic.id;
         let topic = topic.name().to_string();
-        let fixed_header = client.queues().due_header(&topic, due).await?;
-        Ok(Some(Self { client: client.clone(), topic, topic_id, after, fixed_header }))
+        client.queues().due_time(&topic, due).await?;
+        Ok(Some(Self { client: client.clone(), topic, due }))
     }
 
-    pub(super) fn header(&self) -> RecordHeader {
-        let Some(after) = self.after else { return self.fixed_header.clone() };
-        // The time is rounded up, so that the event is never due early.
-        let due_ms = u128::from(self.client.now().get().unsigned_abs()) + after.as_millis() + 1;
-        RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into()))
+    pub(super) fn ticket(&self, record: &NewRecord) -> Ticket {
+        Ticket::new(record, self.due.time(self.client.now()))
     }
+}
 
-    pub(super) fn ticket(&self, receipt: &Receipt) -> Option<Ticket> {
-        let topic = receipt.topic.clone();
-        let partition = receipt.partition;
-        Some(Ticket { topic, topic_id: self.topic_id, partition, offset: receipt.offset? })
-    }
+/// Reports the ticket of an event whose outcome is unknown, so that it can still be cancelled.
+pub(super) fn note_unconfirmed(ticket: &Ticket) {
+    output::note(&format!("note: an event may be stored, with the ticket {ticket}"));
 }
 
 /// Parses `--at`. The `@` that positions need is optional.

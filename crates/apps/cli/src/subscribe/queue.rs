@@ -28,6 +28,8 @@ const BATCH_MAX: usize = 128;
 const BATCH_TIME: Duration = Duration::from_millis(200);
 /// With `--until end`, how long to wait for a record before checking whether the queue is drained.
 const DRAINED_INTERVAL: Duration = Duration::from_millis(200);
+/// With `--until end`, the number of such checks in a row after which the wait is explained.
+const SILENT_CHECKS_MAX: u64 = 25;
 /// The first pause between checks of the output after a batch is written. Later pauses double.
 const OUTPUT_POLL_INTERVAL_MIN: Duration = Duration::from_micros(500);
 
@@ -41,6 +43,19 @@ struct Subscription {
     failures: usize,
     /// How long this batch has waited for acks and renewals. That does not count as reading time.
     settle_time: Cell<Duration>,
+}
+
+/// Counts the consecutive empty batches of a queue that is not drained.
+#[derive(Default)]
+struct Silence {
+    checks: u64,
+}
+
+impl Silence {
+    fn needs_note(&mut self, received: usize) -> bool {
+        self.checks = if received == 0 { self.checks + 1 } else { 0 };
+        self.checks == SILENT_CHECKS_MAX
+    }
 }
 
 pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Result<()> {
@@ -104,6 +119,7 @@ impl Subscription {
         let mut remaining_events =
             args.count.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
         let mut batch_size = 1;
+        let mut silence = Silence::default();
         while remaining_events > 0 {
             let receiving = async {
                 let batch = receiver.receive(batch_size.min(remaining_events), wait).await?;
@@ -124,6 +140,14 @@ impl Subscription {
                 Err(error) if error.is_unavailable() => continue,
                 Err(error) => return Err(error.into()),
             };
+
+            if silence.needs_note(batch.len()) {
+                output::note(&format!(
+                    "note: still waiting for queue {name}, which may have more events: its leader \
+                     is searching the log, cannot read it or the index of delays, or is \
+                     unavailable; `quipu doctor` reports faults"
+                ));
+            }
 
             let started_at = Instant::now();
             let is_full = batch.len() == batch_size;
@@ -149,7 +173,8 @@ impl Subscription {
     /// Whether no record is ready, and none in the log is about to become ready.
     async fn is_drained(&self, topic: &str, name: &str) -> quipu_client::Result<bool> {
         for queue in self.queues.describe(Some(topic), Some(name)).await? {
-            if !queue.unavailable.is_empty() || queue.sum(|it| it.ready) > 0 {
+            let has_more = queue.partitions.iter().any(|it| it.ready > 0 || it.is_refilling);
+            if has_more || !queue.unavailable.is_empty() {
                 return Ok(false);
             }
             let with_backlog = queue.partitions.iter().filter(|it| it.backlog > 0 && !it.is_full);
@@ -260,4 +285,18 @@ impl Subscription {
 
 fn position(Locked { record, .. }: &Locked) -> String {
     format!("{}/{}@{}", record.topic, record.partition, record.offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_long_wait_is_explained_once() {
+        let mut silence = Silence::default();
+        for (checks, notes) in [(SILENT_CHECKS_MAX - 1, 0), (1, 0), (100, 1), (100, 1)] {
+            assert_eq!((0..checks).filter(|_| silence.needs_note(0)).count(), notes);
+            assert!(!silence.needs_note(1));
+        }
+    }
 }

@@ -1,10 +1,12 @@
 //! Resets a queue, or deletes it.
 
+use std::collections::BTreeMap;
+
 use axum::http::StatusCode;
 use maud::html;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::queue_warning;
-use quipu_insight::queues::{RESET_EFFECT, Status};
+use quipu_insight::queues::{NOTHING_TO_REPLAY, RESET_EFFECT, Status, preview_reset};
 
 use super::{Change, Outcome, check_typed_name, hidden, input, typed_name};
 use crate::pages::queues::requested_queue;
@@ -14,11 +16,11 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
-/// A confirmed change fails if the queue was reset or created again since its preview.
+/// A confirmed change fails if the queue was created again since its preview.
 async fn previewed_queue(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
     let queue = requested_queue(viewer).await?;
     if is_confirmed && viewer.text("id") != queue.queue_id {
-        let why = "the queue was reset since the preview, so nothing was changed: start again";
+        let why = "the queue was recreated since the preview, so nothing was changed: start again";
         return Err(Problem::invalid("id", why).status(StatusCode::CONFLICT));
     }
     Ok(queue)
@@ -28,20 +30,21 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let fields = html! {
         (viewer.hidden(&["topic"]))
-        (input("Continue from", "to", &viewer.text("to"), "start"))
+        (input("Replay from", "to", &viewer.text("to"), "start"))
         (super::position_help())
     };
 
     let act = async |is_confirmed: bool| {
         let queue = previewed_queue(viewer, is_confirmed).await?;
         let topic = &queue.topic;
+        let definition = viewer.client().queues().get(topic, name).await?;
         if is_confirmed {
             let moves: Vec<Position> = viewer.query.all("move")?;
             if moves.is_empty() {
                 return Err(Problem::invalid("move", "preview the reset first"));
             }
-            let starts = moves.iter().map(|it| (it.partition, it.offset)).collect();
-            viewer.client().queues().reset_to(topic, name, starts).await?;
+            let starts: BTreeMap<_, _> = moves.iter().map(|it| (it.partition, it.offset)).collect();
+            viewer.client().queues().reset_to(&definition, &starts).await?;
             return Ok(Outcome::done(
                 format!("Reset the queue {name}."),
                 Some(Url::queue(topic, name)),
@@ -49,21 +52,22 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
         }
 
         let to = selection::position(viewer, "to")?.unwrap_or_default();
-        let moves = queue.preview_reset(viewer.client(), to, |_| {}).await?;
-        let button = match moves.iter().map(|it| it.unsettled_after).sum::<u64>() {
-            0 => format!("Skip {}", queue.unsettled()),
-            count => format!("Start again with {}", shown::counted(count, "record")),
-        };
+        let moves = preview_reset(viewer.client(), &definition, to, |_| {}).await?;
+        let count: u64 = moves.iter().map(|it| it.replayed).sum();
+        if count == 0 {
+            let notice = Tone::Warning.notice(format!("Note that {NOTHING_TO_REPLAY}."));
+            return Ok(Outcome::Preview(notice, None));
+        }
+        let button = format!("Replay up to {}", shown::counted(count, "record"));
 
         let rows = moves.iter().map(|change| {
             row![
                 format!("{topic}/{}", change.partition),
                 shown::number(change.start),
-                shown::or_unknown(change.unsettled_before.map(shown::number)),
-                shown::number(change.unsettled_after)
+                shown::number(change.replayed)
             ]
         });
-        let columns = ["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"];
+        let columns = ["Partition|mono", "Start|num s", "Replayed|num m"];
         let preview = html! {
             div.scroll tabindex="0" { (parts::table("Starts", &columns, rows)) }
             @for change in &moves {
@@ -71,9 +75,6 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
             }
             (hidden("id", &queue.queue_id))
             (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
-            @if let Some(text) = queue_warning(topic, name, Some(to)) {
-                (Tone::Warning.notice(format!("Note that {text}.")))
-            }
         };
         Ok(Outcome::Preview(preview, Some(button)))
     };
@@ -98,7 +99,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
                 "This deletes a queue with " (queue.unsettled())
                 ", and stops its receivers. The records stay in " (shown::topic(&queue.topic)) "."
             }))
-            @if let Some(text) = queue_warning(&queue.topic, name, None) {
+            @if let Some(text) = queue_warning(&queue.topic, name) {
                 (Tone::Warning.notice(format!("Note that {text}.")))
             }
             (hidden("topic", &queue.topic))

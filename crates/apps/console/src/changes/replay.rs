@@ -55,6 +55,10 @@ pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
         (super::position_help())
         @for term in &terms { (input("Filter", "q", term, "none")) }
         @if terms.is_empty() { (input("Filter", "q", "", "none")) }
+        label.check {
+            input type="checkbox" name="delayed" checked[viewer.has("delayed")];
+            "Also copy delayed events, even cancelled ones"
+        }
         @if !groups.is_empty() {
             p.muted {
                 "Or rewind a group, so that it reads the events again: "
@@ -119,7 +123,9 @@ async fn open_replay(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Re
     let decoder = viewer.session.decoder.clone();
     let filter = selection::filter(viewer)?;
     let target = viewer.text("target");
-    Ok(Replay::new(viewer.client(), decoder, extent, filter, target.trim()).await?)
+    let mut replay = Replay::new(viewer.client(), decoder, extent, filter, target.trim()).await?;
+    replay.allows_delayed = viewer.has("delayed");
+    Ok(replay)
 }
 
 async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
@@ -143,7 +149,7 @@ async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
     }
 
     let url = viewer
-        .url(&["target", "partitions", "q"])
+        .url(&["target", "partitions", "q", "delayed"])
         .with("step", "preview")
         .with("start", start)
         .with("end", end)
@@ -216,6 +222,10 @@ impl State {
                 @for term in selection::terms(viewer) {
                     dt { "Filter" }
                     dd.mono { (term) }
+                }
+                @if viewer.has("delayed") {
+                    dt { "Delayed events" }
+                    dd { "are copied, even cancelled ones" }
                 }
                 @if self.copied > 0 {
                     dt { "Copied" }

@@ -12,7 +12,7 @@ use crate::url::Url;
 use crate::viewer::{Reply, Style, Viewer};
 
 /// The columns of [`cells`].
-const COLUMNS: [&str; 7] = [
+const COLUMNS: [&str; 8] = [
     "Backlog|num s",
     "Ready|num s",
     "Locked|num s wide",
@@ -20,6 +20,7 @@ const COLUMNS: [&str; 7] = [
     "Retrying|num s wide",
     "Blocked|num s wide",
     "Wait|num s",
+    "Age|num s wide",
 ];
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
@@ -54,7 +55,8 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
             count(locked),
             count(delayed),
             count(retrying),
-            known(oldest_wait(&queue.total))
+            known(oldest_wait(&queue.total)),
+            known(oldest_age(&queue.total))
         ]
     });
 
@@ -67,6 +69,7 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
         "Delayed|num s wide",
         "Retrying|num s wide",
         "Wait|num s",
+        "Age|num s wide",
     ];
     Ok(html! {
         div #tools .tools {
@@ -134,6 +137,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         @if let Some(gap) = queue.gap() {
             (Tone::Warning.notice(parts::sentence(&gap)))
         }
+        @if total.is_counting {
+            (Tone::Note.notice(parts::sentence(queues::STILL_COUNTING)))
+        }
         @for finding in findings(&queue) {
             (Tone::Warning.notice(html! {
                 strong { "The queue " (finding.what) }
@@ -145,6 +151,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
             (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
             (figure("Wait", known(oldest_wait(total)), "of the oldest ready record"))
+            (figure("Age", known(oldest_age(total)), "of the oldest due record"))
+        }
+        @if total.lost > 0 {
+            p.muted { "Records deleted before they were settled: " (shown::number(total.lost)) }
         }
         @if total.unsettled > 0 {
             h2 { "Why records wait" }
@@ -194,17 +204,26 @@ fn oldest(queue: &Status) -> Markup {
 
 fn cells(figures: &Figures) -> Vec<Markup> {
     let counts = figures.counts().map(|it| html! { span.muted[it == 0] { (shown::number(it)) } });
-    counts.into_iter().chain(row![oldest_wait(figures)]).collect()
+    counts.into_iter().chain(row![oldest_wait(figures), oldest_age(figures)]).collect()
 }
 
 fn oldest_wait(figures: &Figures) -> String {
     if figures.ready > 0 { shown::age(figures.oldest_ready_ms) } else { "–".to_owned() }
 }
 
+fn oldest_age(figures: &Figures) -> String {
+    match figures.unsettled_age_ms {
+        0 => "–".to_owned(),
+        age_ms => shown::age(age_ms),
+    }
+}
+
 pub(super) fn state(state: State) -> Markup {
     let tone = match state {
-        State::Full | State::NoReceiver | State::Stuck | State::Behind => Tone::Warning,
-        State::Unknown | State::AwaitsTransaction => Tone::Note,
+        State::Full | State::NoReceiver | State::Stuck | State::Behind | State::OldRecord => {
+            Tone::Warning
+        }
+        State::Unknown | State::AwaitsTransaction | State::BusyKey | State::Counting => Tone::Note,
         State::KeepingUp | State::Empty => Tone::Good,
     };
     tone.status(parts::sentence(state.label()))

@@ -7,9 +7,10 @@ use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-use quipu_client::queue::Due;
+use quipu_client::queue::{Due, Ticket};
 use quipu_client::{
-    Effect, ErrorCode, NewTopic, Receipt, RecordHeader, TRACEPARENT, TRACESTATE, framework,
+    Effect, ErrorCode, NewRecord, NewTopic, Receipt, RecordHeader, TRACEPARENT, TRACESTATE,
+    framework,
 };
 use quipu_insight::document::{Draft, timestamp};
 use quipu_insight::extent::READ_BYTES_MAX;
@@ -26,6 +27,8 @@ use crate::session::is_for_deleted_topic;
 
 /// The `source` of a typed event whose request has no `ce-source`.
 const SOURCE: &str = "http";
+/// The request header with a ticket that the caller has drawn.
+const DELAY_TICKET: &str = "delay-ticket";
 /// The most that the records of one request may hold after encoding.
 const ENCODED_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// curl and `fetch` send these content types unless they are given one.
@@ -59,14 +62,22 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     if let Some(key) = call.idempotency_key()? {
         set_event_id(&mut draft, key)?;
     }
+    let has_given_id = header_text(&draft.headers, ID_HEADER).is_some();
     draft = add_envelope(draft, name)?;
 
     let due = due(exchange)?;
+    let mut ticket = given_ticket(exchange, due)?;
+    if let Some(ticket) = &ticket {
+        let record = ticket.attach(draft.into_record(name.as_str()));
+        draft = record.map_err(|error| Problem::invalid(DELAY_TICKET, error))?.into();
+    }
+    let given_key = draft.key.clone();
+
     let handled_by = handled_by(exchange)?;
     let encoding = encoding(exchange)?;
     // A delay or a wait for handling needs an existing queue. A new topic would have none, so do
     // not create a topic for those requests.
-    if due.is_none() && handled_by.is_none() {
+    if due.is_none() && ticket.is_none() && handled_by.is_none() {
         create_topic(&call).await?;
     }
 
@@ -87,7 +98,15 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     let mut record = draft.into_record(name.as_str());
     let queues = session.client.queues();
     if let Some(due) = due {
-        record = queues.delay(record, due).await?;
+        let (delayed, new_ticket) = queues.delay(record, due).await?;
+        record = delayed;
+        ticket = Some(new_ticket);
+    } else if let Some(ticket) = &ticket {
+        queues.due_time(name, ticket.due()).await?;
+        if record.key != given_key && record.partition.is_none() {
+            // The ticket was drawn for the key before its schema encoded it.
+            record = place_by_ticket(&call, record, ticket).await?;
+        }
     }
 
     let mut awaited = None;
@@ -100,11 +119,19 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         record = record.header(quipu_events::HANDLED_BY, queue);
     }
 
-    let receipt = session.publish(record).await?;
+    let receipt = session.publish(record).await.map_err(|problem| match &ticket {
+        // The caller does not have this ticket yet, and the event may be stored.
+        Some(ticket) if due.is_some() && problem.effect != Effect::None => {
+            problem.with("ticket", ticket)
+        }
+        _ => problem,
+    })?;
     // The event is stored, so nothing below may fail.
     let mut result = position(&receipt, topic_kind);
-    if due.is_some() {
-        result["ticket"] = json!(queues.ticket(&receipt).await.ok());
+    if let Some(ticket) = ticket {
+        // A new ticket does not cancel the event that an earlier request has stored.
+        let is_repeated = topic_kind == TopicKind::Store && has_given_id && receipt.is_duplicate;
+        result["ticket"] = if is_repeated && due.is_some() { Value::Null } else { json!(ticket) };
     }
 
     if let Some((queue, wait, _permit)) = awaited {
@@ -135,6 +162,20 @@ fn due(exchange: &Exchange) -> Result<Option<Due>> {
         }
         (Some(_), Some(_)) => Err(Problem::invalid("at", "`after` is also given: remove one")),
     }
+}
+
+fn given_ticket(exchange: &Exchange, due: Option<Due>) -> Result<Option<Ticket>> {
+    let Some(text) = exchange.header(DELAY_TICKET) else { return Ok(None) };
+    if due.is_some() {
+        return Err(Problem::invalid(DELAY_TICKET, "it has the due time: remove `after` or `at`"));
+    }
+    text.parse::<Ticket>().map(Some).map_err(|error| Problem::invalid(DELAY_TICKET, error))
+}
+
+async fn place_by_ticket(call: &Call, record: NewRecord, ticket: &Ticket) -> Result<NewRecord> {
+    let topic = framework::topic(&call.session.client, &call.name).await?;
+    let partition = Some(ticket.partition(topic.partitions()));
+    Ok(NewRecord { topic: Arc::clone(&topic.name), partition, ..record })
 }
 
 /// The queue to wait for, and how long.

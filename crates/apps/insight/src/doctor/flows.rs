@@ -23,7 +23,7 @@ pub async fn findings(client: &Client, queues: &[Status], timeout: Duration) -> 
     let names: BTreeSet<&str> = queues
         .iter()
         .filter(|queue| queue.queue.ends_with(".timer"))
-        .filter(|queue| queue.total.unsettled > 0 || !queue.unavailable.is_empty())
+        .filter(|queue| queue.total.may_have_records() || !queue.unavailable.is_empty())
         .filter_map(|queue| of_queue(&queue.topic, &queue.queue))
         .collect();
 

@@ -1,4 +1,4 @@
-//! Finds queues that are full or stuck, have lost records, or whose ready records wait.
+//! Finds queues that are full or stuck, have lost records, or whose records wait too long.
 
 use std::time::Duration;
 
@@ -16,11 +16,12 @@ const SAMPLE_TIMEOUT: Duration = Duration::from_secs(4);
 const WAIT_MS_MAX: u64 = 300_000;
 
 /// The kinds of findings, of which there may be one for every queue.
-pub const KINDS: [&str; 6] = [FULL, WITHOUT_RECEIVER, STUCK, BEHIND, HELD, LOST];
+pub const KINDS: [&str; 7] = [FULL, WITHOUT_RECEIVER, STUCK, BEHIND, OLD, HELD, LOST];
 const FULL: &str = "queue-full";
 const WITHOUT_RECEIVER: &str = "queue-without-receiver";
 const STUCK: &str = "queue-stuck";
 const BEHIND: &str = "queue-behind";
+const OLD: &str = "queue-record-old";
 const HELD: &str = "retention-held";
 const LOST: &str = "queue-lost-records";
 
@@ -50,8 +51,8 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             Severity::Warning,
             FULL,
             format!("is full, which blocks {} in the log", counted(total.backlog, "record")),
-            "too many records of the topic's queues are delayed, retrying or blocked: fix failing \
-             handlers, cancel delayed events, or add partitions for new events",
+            "too many records of the topic's queues are locked or retrying: fix failing handlers, \
+             or move records aside with `quipu queue dead-letter`",
         ),
         State::NoReceiver => add(
             wait_severity,
@@ -69,9 +70,17 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             format!("is behind: {waiting}"),
             "add receivers, raise their concurrency, or speed up the handler",
         ),
+        State::OldRecord => add(
+            Severity::Warning,
+            OLD,
+            format!("has not settled a record for {}", duration(total.unsettled_age_ms)),
+            "find it with `quipu queue records`, and fix its handler or dead-letter it",
+        ),
         State::Stuck
+        | State::BusyKey
         | State::Unknown
         | State::AwaitsTransaction
+        | State::Counting
         | State::KeepingUp
         | State::Empty => {}
     }
@@ -101,14 +110,13 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
         );
     }
 
-    if total.lost > 0 {
-        // This is only a note. `lost` stays above 0 until the queue is reset, so a warning would
-        // keep the cluster unhealthy long after the loss.
+    if total.is_loss_recent {
+        // A warning would keep the cluster unhealthy for a day, whatever the operator does.
         add(
             Severity::Note,
             LOST,
             format!("has lost {} to retention or a trim", counted(total.lost, "unsettled record")),
-            "raise the topic's retention, or add receivers",
+            "raise the topic's retention-waits or retention-bytes, or add receivers",
         );
     }
     findings
@@ -119,6 +127,7 @@ mod tests {
     use quipu_client::queue::{QueueDescription, QueuePartition};
 
     use super::*;
+    use crate::queues::OLD_AFTER_MS;
 
     #[test]
     fn only_records_that_wait_in_vain_are_findings() {
@@ -132,7 +141,11 @@ mod tests {
         assert_eq!(found(&[], |_| {}), [(Severity::Note, WITHOUT_RECEIVER)]);
         assert_eq!(found(&[2], |_| {}), [], "the receivers may be busy with partition 2");
         assert_eq!(found(&[], |it| it.idle_ms = Some(0)), []);
-        assert_eq!(found(&[], |it| (it.locked, it.lost) = (1, 1)), [(Severity::Note, LOST)]);
+        assert_eq!(found(&[], |it| (it.locked, it.lost) = (1, 1)), [], "the loss is old");
+        let lost = found(&[2], |it| (it.lost, it.is_loss_recent) = (1, true));
+        assert_eq!(lost, [(Severity::Note, LOST)]);
+        let old = found(&[], |it| (it.locked, it.unsettled_age_ms) = (1, OLD_AFTER_MS));
+        assert_eq!(old, [(Severity::Warning, OLD)]);
         assert_eq!(found(&[], |it| it.is_full = true), [(Severity::Warning, FULL)]);
         let held = found(&[2], |it| (it.hold_ends_in_ms, it.is_hold_urgent) = (Some(1), true));
         assert_eq!(held, [(Severity::Warning, HELD)]);
@@ -140,5 +153,28 @@ mod tests {
         assert_eq!(stuck, [(Severity::Warning, STUCK)]);
         let slow = found(&[], |it| (it.locked, it.oldest_ready_ms) = (1, WAIT_MS_MAX));
         assert_eq!(slow, [(Severity::Warning, BEHIND)]);
+    }
+
+    #[test]
+    fn a_queue_whose_parked_key_has_waited_is_not_keeping_up() {
+        for (unsettled_age_ms, state) in [(0, State::KeepingUp), (60_000, State::BusyKey)] {
+            let parked = QueuePartition { blocked: 99, parked_keys: 1, ..<_>::default() };
+            let partitions = vec![QueuePartition { unsettled_age_ms, ..parked }];
+            let unavailable = Vec::new();
+            let queue = QueueDescription { queue: <_>::default(), partitions, unavailable };
+            assert_eq!(Status::from(queue).state, state);
+        }
+    }
+
+    #[test]
+    fn a_queue_that_is_being_counted_is_neither_empty_nor_a_finding() {
+        let partitions = vec![QueuePartition { is_counting: true, ..<_>::default() }];
+        let queue = QueueDescription { queue: <_>::default(), partitions, unavailable: Vec::new() };
+        let status = Status::from(queue);
+
+        assert_eq!(status.state, State::Counting);
+        assert!(status.total.may_have_records());
+        assert!(status.unsettled().starts_with("at least "));
+        assert!(findings(&status).is_empty());
     }
 }

@@ -67,6 +67,8 @@ pub enum Problem {
     QueueReadFailed { topic: TopicName, partition: PartitionIndex, reason: String },
     /// The index of the streams in a partition is not usable on this node.
     StreamsUnavailable { topic: TopicName, partition: PartitionIndex, reason: String },
+    /// The index of the delays in a partition is not usable on this node.
+    DelaysUnavailable { topic: TopicName, partition: PartitionIndex, reason: String },
     /// This node's clock differs from those of most nodes. `ahead_s` is negative if it is behind.
     ClockDiffers { ahead_s: i64 },
     /// A port has closed a connection whose responses were not read.

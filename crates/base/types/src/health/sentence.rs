@@ -108,6 +108,9 @@ impl Problem {
             Self::StreamsUnavailable { topic, partition, reason } => {
                 format!("this node cannot serve the streams of {topic}/{partition}: {reason}")
             }
+            Self::DelaysUnavailable { topic, partition, reason } => {
+                format!("this node cannot serve the delays of {topic}/{partition}: {reason}")
+            }
             Self::ClockDiffers { ahead_s } => {
                 let seconds = ahead_s.unsigned_abs();
                 let side = if *ahead_s < 0 { "behind" } else { "ahead of" };

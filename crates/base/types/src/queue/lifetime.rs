@@ -1,14 +1,14 @@
 //! How long a topic keeps the records of its queues, and the limits on delays and pauses that follow
 //! from that.
 
-use super::{DUE_HEADER, QueueError, TICKET_HEADER, TicketHash};
+use super::{DUE_HEADER, QueueChange, QueueError, TICKET_HEADER, TicketHash};
 use crate::limits::{QUEUE_DELAY_MAX, QUEUE_LOCK_MAX};
 use crate::record::Record;
 use crate::{TimestampMs, parse_duration_ms, print_duration};
 
-/// The years 2001 to 5138 in seconds. Read as milliseconds, such a time is long past, and its record
-/// would be delivered immediately.
-const TIMES_IN_SECONDS: std::ops::Range<i64> = 1_000_000_000..100_000_000_000;
+/// Durations, and times in seconds. Read as milliseconds since 1970, they are long past, and the
+/// record would be delivered immediately. Zero means that in any unit.
+const MISTAKEN_TIMES: std::ops::Range<i64> = 1..100_000_000_000;
 
 /// The settings of a topic that bound how long a record may wait in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +26,8 @@ pub struct Lifetime {
 pub enum InvalidDelay {
     #[error("the header {DUE_HEADER} must be the milliseconds since 1970, as decimal text")]
     Due,
-    #[error("the header {DUE_HEADER} is in seconds since 1970: multiply it by 1000")]
-    Seconds,
+    #[error("the header {DUE_HEADER} is in seconds, or is a duration: use milliseconds since 1970")]
+    Unit,
     #[error("the header {TICKET_HEADER} must be a SHA-256, as 64 hexadecimal digits")]
     Ticket,
     #[error(
@@ -87,6 +87,21 @@ impl Lifetime {
         if pause_ms > limit_ms { Err(QueueError::Pause { pause_ms, limit_ms }) } else { Ok(()) }
     }
 
+    /// Checks the pauses that a change sets, which would otherwise end early without an error.
+    ///
+    /// # Errors
+    /// [`QueueError::Pause`].
+    pub fn check_change(self, change: &QueueChange) -> Result<(), QueueError> {
+        let (QueueChange::Declare { settings, .. } | QueueChange::Alter { settings }) = change
+        else {
+            return Ok(());
+        };
+        ["first-pause", "longest-pause"]
+            .into_iter()
+            .filter_map(|key| parse_duration_ms(settings.get(key)?))
+            .try_for_each(|pause_ms| self.check_pause(pause_ms))
+    }
+
     /// Checks the due time and the ticket of a record. A header with a null value counts as absent.
     ///
     /// # Errors
@@ -100,8 +115,8 @@ impl Lifetime {
 
         let Some(Some(text)) = record.header(DUE_HEADER) else { return Ok(()) };
         let due = parse_due(text).ok_or(InvalidDelay::Due)?;
-        if TIMES_IN_SECONDS.contains(&due.get()) {
-            return Err(InvalidDelay::Seconds);
+        if MISTAKEN_TIMES.contains(&due.get()) {
+            return Err(InvalidDelay::Unit);
         }
 
         let delay_ms = u64::try_from(due.get().saturating_sub(now.get())).unwrap_or(0);
@@ -164,7 +179,8 @@ mod tests {
             (DUE_HEADER, Some(" 1.8E12"), Ok(())),
             (DUE_HEADER, Some("1800000101000"), Ok(())),
             (DUE_HEADER, Some("1800000101001"), Err(too_long)),
-            (DUE_HEADER, Some("1800000060"), Err(InvalidDelay::Seconds)),
+            (DUE_HEADER, Some("1800000060"), Err(InvalidDelay::Unit)),
+            (DUE_HEADER, Some("3600000"), Err(InvalidDelay::Unit)),
             (DUE_HEADER, Some(""), Err(InvalidDelay::Due)),
             (DUE_HEADER, Some("NaN"), Err(InvalidDelay::Due)),
             (DUE_HEADER, Some("2027-01-01"), Err(InvalidDelay::Due)),

@@ -17,8 +17,9 @@ fn declare(id: u64, settings: &str) -> QueueChange {
     }
 }
 
-fn reset(starts: impl IntoIterator<Item = (u32, u64)>) -> QueueChange {
-    QueueChange::Reset { id: QueueId::new(9), starts: starts.into_iter().collect() }
+fn starting_at(starts: impl IntoIterator<Item = (u32, u64)>) -> QueueChange {
+    let starts = starts.into_iter().collect();
+    QueueChange::Declare { id: QueueId::new(9), settings: texts(""), starts, may_recreate: false }
 }
 
 fn refusal(change: &QueueChange, queues: &Queues, name: &str) -> ErrorCode {
@@ -72,15 +73,15 @@ fn only_alter_changes_settings_and_nothing_changes_the_order_or_the_types() {
 }
 
 #[test]
-fn a_reset_replaces_the_id_and_the_start_offsets() {
+fn a_queue_is_found_by_its_id_and_keeps_its_start_offsets() {
     let mut queues = Queues::new();
-    for change in [declare(1, ""), reset([(1, 4)]), reset([(2, 7), (0, 3)])] {
+    for change in [starting_at([(2, 7), (0, 3)]), starting_at([(1, 4)])] {
         change.apply(FEES, &mut queues, &mut Vec::new(), "q").expect("valid");
     }
     assert!(find("fees", &queues, "q", QueueId::new(1)).is_err());
-    let queue = find("fees", &queues, "q", QueueId::new(9)).expect("the new id");
+    let queue = find("fees", &queues, "q", QueueId::new(9)).expect("its id");
     assert_eq!([0, 1, 2].map(|index| queue.start(PartitionIndex::new(index)).get()), [3, 0, 7]);
-    assert_eq!(refusal(&reset([(10_000, 0)]), &queues, "q"), ErrorCode::UnknownPartition);
+    assert_eq!(refusal(&starting_at([(10_000, 0)]), &queues, "r"), ErrorCode::UnknownPartition);
 }
 
 #[test]
@@ -92,12 +93,13 @@ fn the_queues_and_the_start_offsets_of_a_topic_are_limited() {
             .expect("within the limit");
     }
     assert_eq!(refusal(&declare(1, ""), &queues, "100"), ErrorCode::InvalidQueue);
+    queues.clear();
     for name in ["0", "1", "2", "3", "4", "4"] {
-        reset((0..10_000).map(|index| (index, 1)))
+        starting_at((0..10_000).map(|index| (index, 1)))
             .apply(FEES, &mut queues, &mut Vec::new(), name)
             .expect("fits");
     }
-    assert_eq!(refusal(&reset([(0, 1)]), &queues, "5"), ErrorCode::InvalidQueue);
+    assert_eq!(refusal(&starting_at([(0, 1)]), &queues, "5"), ErrorCode::InvalidQueue);
 }
 
 #[test]

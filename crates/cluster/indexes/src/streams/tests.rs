@@ -49,7 +49,7 @@ fn indexed(partition: &Partition) -> TempDir {
 /// The heads of the streams `a` and `b`, after indexing and pruning.
 fn heads(database: &Database, partition: &Partition, role: Role) -> Result<[u64; 2]> {
     database.with(Kind::Streams, ID, |index| {
-        while index.step(&partition.handle(), role)? > 0 || index.prune()? {}
+        while index.step(&partition.handle(), role)? > 0 || index.prune(&partition.handle())? {}
         Ok([StreamRows(index).head("a")?.revision, StreamRows(index).head("b")?.revision])
     })
 }

@@ -158,6 +158,7 @@ fn responses_round_trip() {
         name: TopicName::new("fees").expect("valid"),
         partitions: vec![ShardId::new(1), ShardId::new(2)],
         partitions_first: 2,
+        grown_to: Vec::new(),
         replication: 3,
         config: TopicConfig::for_replication(3),
         own: BTreeSet::new(),

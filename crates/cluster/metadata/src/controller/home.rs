@@ -54,8 +54,11 @@ impl PreferredLeaderTransfers {
 
         let payload = (transfer.shard, transfer.target).encode();
         let call = async {
-            // A leader cannot serve streams until it has indexed them.
-            if image.partitions_of(transfer.shard).any(|(_, topic)| topic.config.is_store) {
+            // A leader cannot serve streams or delays until it has indexed them.
+            if image
+                .partitions_of(transfer.shard)
+                .any(|(_, topic)| topic.config.is_store || !topic.queues.is_empty())
+            {
                 let shard = transfer.shard.encode();
                 controller.call(transfer.home, calls::CONFIRM_INDEXED, shard).await?;
             }

@@ -35,6 +35,7 @@ fn topic(name: &str, own: &[(&str, &str)]) -> TopicRecord {
         name: TopicName::new(name).expect(name),
         partitions: vec![ShardId::new(1)],
         partitions_first: 1,
+        grown_to: Vec::new(),
         replication: 3,
         own: settings.iter().map(Setting::key).collect(),
         lacks_nodes: false,

@@ -43,15 +43,21 @@ fn reading_ahead_is_bounded_by_the_decompressed_size() {
 }
 
 #[test]
-fn the_cache_finds_a_batch_by_any_of_its_offsets_and_evicts_the_oldest() {
+fn the_cache_finds_a_batch_by_any_of_its_offsets_and_evicts_the_oldest_of_its_kind() {
     let id = |index| PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(index));
     let mut cache = Cache::default();
+    let batch =
+        |number: u64| decode(&stored(3 * number, Codec::None, 1 << 20), usize::MAX).unwrap();
     // 21 batches of 3 MiB fit, and one that is inserted twice counts once.
     for number in (0..22).chain([21]) {
-        cache.insert(id(0), decode(&stored(3 * number, Codec::None, 1 << 20), usize::MAX).unwrap());
+        cache.insert(id(0), batch(number), Reuse::Likely);
+    }
+    for number in 0..6 {
+        cache.insert(id(2), batch(number), Reuse::Unlikely);
     }
     let found = |index| {
         (0..70).filter(|at| cache.get(id(index), Offset::new(*at)).is_some()).collect::<Vec<_>>()
     };
     assert_eq!([found(0), found(1)], [Vec::from_iter(3..66), Vec::new()]);
+    assert_eq!(found(2), Vec::from_iter(3..18));
 }

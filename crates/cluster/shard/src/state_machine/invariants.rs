@@ -89,7 +89,7 @@ fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
                 "the base offset is the high watermark"
             );
         }
-    } else if let Outcome::Transaction { .. } = outcome {
+    } else if let Outcome::Transaction { .. } | Outcome::Queue(_) = outcome {
         debug_assert!(
             new.high_watermark() <= old.high_watermark().plus(1),
             "a marker is one record"

@@ -17,6 +17,7 @@ use super::*;
 use crate::test_batch::{batch, batch_of, partition};
 
 mod moves;
+mod queue_markers;
 mod transactions;
 
 const SHARD: ShardId = ShardId::new(3);

@@ -1,4 +1,4 @@
-//! Compares a queue with a model that keeps every record forever and has no index.
+//! Compares locks and verdicts with a model that keeps every record forever and has no index.
 
 use proptest::prelude::*;
 
@@ -68,13 +68,14 @@ impl Row {
 fn admitted(at: u64) -> Admitted {
     let key_hash = u32::try_from(at % 3).unwrap();
     let visible_at = TimestampMs::new(if key_hash == 0 { at.cast_signed() * 700 } else { 0 });
-    Admitted { offset: Offset::new(at), visible_at, key_hash, bytes: 10 }
+    Admitted { offset: Offset::new(at), visible_at, key_hash, bytes: 10, ..Admitted::default() }
 }
 
 #[derive(Default)]
 struct Model {
     rows: std::collections::BTreeMap<u64, Row>,
     cursor: u64,
+    version: u64,
     log_start: u64,
     locks: u64,
     delivered: Vec<Delivery>,
@@ -95,9 +96,11 @@ impl Model {
     fn receive(&mut self, now: i64, records_max: u32, bytes_max: u32) -> Vec<Delivery> {
         let fitting = (bytes_max / 10).max(1) as usize;
         let mut ready = self.ready(now);
+        ready.sort_by_key(|at| self.rows[at].visible_at);
         ready.truncate((fitting + 1).min(records_max as usize));
         let alone = ready.iter().copied().find(|at| self.rows[at].is_next_alone());
         ready.truncate(fitting);
+        ready.sort_unstable();
         self.locks += u64::from(!ready.is_empty());
         let (lock, before) = (self.locks, self.delivered.len());
         for at in alone.map_or(ready, |at| vec![at]) {
@@ -127,14 +130,15 @@ impl Model {
     }
 
     /// Returns the expected reply, or `None` if the command has no effect whatever its reply.
-    fn apply(&mut self, command: &Command, latest: i64) -> Option<Reply> {
+    fn apply(&mut self, command: &Command) -> Option<Reply> {
         Some(match *command {
             Command::Sync { .. } => return None,
-            Command::Admit { from, to, .. } if from.get() == self.cursor && to.get() <= RECORDS => {
-                self.cursor = to.get();
+            Command::Admit(ref it) if it.version == self.version && it.to.get() <= RECORDS => {
+                self.cursor = it.to.get();
+                self.version += 1;
                 Reply::Done
             }
-            Command::Admit { .. } => Reply::Stale,
+            Command::Admit(_) => Reply::Stale,
             Command::Receive { now, records_max, bytes_max, .. } => {
                 Reply::Received(self.receive(now.get(), records_max, bytes_max))
             }
@@ -146,27 +150,24 @@ impl Model {
                     self.settle(settlements[0], now.get())
                 }])
             }
-            Command::Cancel { offset, due, .. } => match self.row(offset.get()) {
-                Row { lock: Some(_), .. } => Reply::TooLate,
-                Row { fate: Some(_), .. } if due.get() <= latest => return None,
-                row => {
-                    row.fate.get_or_insert(Handling::NotHandled);
-                    Reply::Done
-                }
-            },
+            Command::Cancel { .. }
+            | Command::Revise(_)
+            | Command::Postpone { .. }
+            | Command::Reset { .. }
+            | Command::Purge { .. }
+            | Command::Recount(_) => unreachable!("`sources.rs` tests these"),
         })
     }
 
     fn command(&self, (kind, a, b): (u8, u8, u8), rig: &Rig) -> Command {
         let (queue, now, rules) = (A, rig.now, Rules::from(&rig.settings));
-        let Admitted { offset, visible_at: due, .. } = admitted(u64::from(a) % RECORDS);
+        let offset = Offset::new(u64::from(a) % RECORDS);
         match kind % 16 {
             0 => Command::Sync { counter: rig.queues.counter(), queues: vec![(A, offset)] },
-            1 => Command::Cancel { queues: vec![A], offset, due },
-            2 | 3 => {
+            1..4 => {
                 let (from, to) = (self.cursor, self.cursor + 1 + u64::from(a % 5));
                 let entries = (from..to).map(admitted).collect();
-                Command::Admit { queue, from: Offset::new(from), to: Offset::new(to), entries }
+                Command::admit(queue, self.version, now, Offset::new(to), entries)
             }
             4..9 => {
                 let (records_max, bytes_max) = ((a % 6).into(), (b % 60).into());
@@ -186,10 +187,12 @@ impl Model {
     fn trim_one(&mut self) {
         self.row(self.log_start).fate.get_or_insert(Handling::Unknown);
         self.log_start += 1;
+        self.version += u64::from(self.cursor < self.log_start);
         self.cursor = self.cursor.max(self.log_start);
     }
 
-    fn compare(&self, queue: &Queue, now: TimestampMs) {
+    fn compare(&self, queues: &Queues, now: TimestampMs) {
+        let queue = queues.get(A).unwrap();
         let open = self.rows.range(..self.cursor).filter(|(_, row)| row.fate.is_none());
         let found =
             queue.entries(now).map(|it| (it.offset.get(), it.deliveries, it.visible_at.get()));
@@ -204,7 +207,7 @@ impl Model {
         let lost = self.rows.values().filter(|row| row.fate == Some(Handling::Unknown));
         assert_eq!(queue.lost(), lost.count() as u64);
         for (&at, row) in &self.rows {
-            let found = queue.handling(Offset::new(at));
+            let found = queues.handling(A, Offset::new(at)).unwrap();
             if at >= self.log_start || found != Handling::Unknown {
                 assert_eq!(found, row.fate.unwrap_or(Handling::Pending), "offset {at}");
             }
@@ -234,13 +237,13 @@ proptest! {
             let command = &proposed[proposed.len().saturating_sub(age + 1)];
             let log = Progress::new(Offset::new(model.log_start), Offset::new(RECORDS));
             let mut restarted = Queues::decode(&rig.queues.encode(), log).unwrap();
-            let reply = rig.queues.apply(command, log);
-            assert_eq!(restarted.apply(command, log), reply);
+            let reply = rig.queues.apply(command, log).reply;
+            assert_eq!(restarted.apply(command, log).reply, reply);
             assert_eq!(restarted, rig.queues);
-            if let Some(expected) = model.apply(command, rig.now.get()) {
+            if let Some(expected) = model.apply(command) {
                 assert_eq!(reply, expected, "{command:?}");
             }
-            model.compare(rig.queues.get(A).unwrap(), rig.now);
+            model.compare(&rig.queues, rig.now);
         }
     }
 }

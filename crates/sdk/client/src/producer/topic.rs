@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use quipu_types::queue::TICKET_HEADER;
 use quipu_types::{ErrorCode, TopicId, limits};
 
 use super::buffer::Buffer;
@@ -108,10 +109,14 @@ impl TopicState {
     }
 
     /// The buffer for a record. The partition is the record's explicit partition if it has one,
-    /// otherwise the partition of its key, otherwise the sticky partition.
+    /// otherwise the partition of its key, otherwise that of its ticket, otherwise
+    /// the sticky partition.
     pub(crate) fn buffer_for(&self, record: &NewRecord) -> Result<&Arc<Buffer>> {
         let partitions = self.partitions();
-        let partition = match (record.partition, &record.key) {
+        let key = record.key.as_ref().or_else(|| {
+            record.headers.iter().find(|header| header.key() == TICKET_HEADER)?.value()
+        });
+        let partition = match (record.partition, key) {
             (Some(partition), _) => partition,
             (None, Some(key)) if partitions > 0 => partition_for_key(key, partitions),
             (None, _) => self.info.sticky_partition.load(Ordering::Relaxed),
@@ -208,6 +213,16 @@ mod tests {
         assert_eq!(chosen(&state, &keyed.partition(3)), 3);
         let refused = state.buffer_for(&NewRecord::new("fees", "x").partition(4)).unwrap_err();
         assert_eq!(refused.code(), Some(ErrorCode::UnknownPartition));
+    }
+
+    #[test]
+    fn a_delayed_record_is_placed_as_its_ticket_says() {
+        let state = state(97);
+        let fee = || NewRecord::new("fees", "x");
+        for record in [fee(), fee().key("T-1"), fee().key("T-1").partition(3)] {
+            let ticket = crate::queue::Ticket::new(&record, clock::wall());
+            assert_eq!(chosen(&state, &ticket.attach(record).unwrap()), ticket.partition(97));
+        }
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub struct Declared {
 }
 
 impl Queues {
-    /// Makes [`Self::declare`], [`Self::alter`], [`Self::reset`] and [`Self::delete`] check their
+    /// Makes the calls that declare, alter, revise, reset, purge and delete a queue check their
     /// request without changing anything.
     #[must_use]
     pub fn validate_only(self, validate_only: bool) -> Self {
@@ -135,36 +135,6 @@ impl Queues {
             timeout_ms: 0,
         };
         let response = self.send_change("change", name, request).await?;
-        find_queue(response.queue.as_slice(), topic, name)
-    }
-
-    /// Makes a queue deliver every record from `start` on, and no earlier one. All its locks end.
-    ///
-    /// # Errors
-    /// `UNKNOWN_QUEUE`; `OFFSET_OUT_OF_RANGE` for an offset beyond the end of a partition.
-    pub async fn reset(&self, topic: &str, name: &str, start: Start) -> Result<Queue> {
-        self.reset_to(topic, name, self.start_offsets(topic, start).await?).await
-    }
-
-    /// Like [`Self::reset`], with an offset for each partition. An absent partition starts at its
-    /// earliest record.
-    ///
-    /// # Errors
-    /// As [`Self::reset`].
-    pub async fn reset_to(
-        &self,
-        topic: &str,
-        name: &str,
-        start_offsets: BTreeMap<u32, u64>,
-    ) -> Result<Queue> {
-        let request = v1::ResetQueueRequest {
-            topic: topic.to_owned(),
-            name: name.to_owned(),
-            start_offsets,
-            validate_only: self.validate_only,
-            timeout_ms: 0,
-        };
-        let response = self.send_change("reset", name, request).await?;
         find_queue(response.queue.as_slice(), topic, name)
     }
 
@@ -250,7 +220,11 @@ impl Queues {
         result
     }
 
-    async fn start_offsets(&self, topic: &str, start: Start) -> Result<BTreeMap<u32, u64>> {
+    pub(super) async fn start_offsets(
+        &self,
+        topic: &str,
+        start: Start,
+    ) -> Result<BTreeMap<u32, u64>> {
         if start == Start::Earliest {
             return Ok(BTreeMap::new());
         }

@@ -100,7 +100,7 @@ impl Queues {
     }
 }
 
-fn decode(
+pub(super) fn decode(
     topic: &Arc<str>,
     queue: &Arc<str>,
     queue_id: u64,

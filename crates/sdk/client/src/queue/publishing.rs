@@ -1,21 +1,17 @@
-//! What a publisher does with queues: delay a record, cancel it, and wait until it is handled.
+//! What a publisher does with queues: delay a record, and wait until it is handled.
 
-use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_proto::v1::{self, Queue};
-use quipu_types::queue::{DUE_HEADER, Handling};
-use quipu_types::record::RecordHeader;
-use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId};
-use serde::{Deserialize, Serialize};
+use quipu_types::queue::Handling;
+use quipu_types::{ErrorCode, Retry, TimestampMs};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::calls::{
     ALL_QUEUES, Queues, WAIT_MAX, find_queue, is_permanent, millis, reference, type_filter,
 };
-use super::settle::fields;
+use super::ticket::Ticket;
 use crate::record::{NewRecord, Receipt};
 use crate::stall::StallWarning;
 use crate::{Error, Result, backoff};
@@ -33,6 +29,13 @@ pub enum Due {
 }
 
 impl Due {
+    /// The due time if it is `now`, rounded up.
+    #[must_use]
+    pub fn time(self, now: TimestampMs) -> TimestampMs {
+        let due_ms = self.resolve(now);
+        TimestampMs::new(due_ms.try_into().unwrap_or(i64::MAX))
+    }
+
     /// The due time in milliseconds, rounded up.
     fn resolve(self, now: TimestampMs) -> u64 {
         let now_ms = now.get().unsigned_abs();
@@ -63,78 +66,34 @@ impl From<TimestampMs> for Due {
     }
 }
 
-/// Names a delayed record for [`Queues::cancel`]. It is serialized as its text, which needs no
-/// escaping in a URL.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Ticket {
-    /// The record's topic.
-    pub topic: Arc<str>,
-    /// The topic's id, so that the ticket cancels nothing in a new topic of the same name.
-    pub topic_id: TopicId,
-    /// The record's partition.
-    pub partition: u32,
-    /// The record's offset.
-    pub offset: u64,
-}
-
-impl fmt::Display for Ticket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}~{}~{}~{}", self.topic, self.topic_id, self.partition, self.offset)
-    }
-}
-
-impl FromStr for Ticket {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self> {
-        let ticket = fields(text).and_then(|[topic, id, partition, offset]| {
-            let partition = partition.parse().ok()?;
-            let offset = offset.parse().ok()?;
-            Some(Self { topic: topic.into(), topic_id: id.parse().ok()?, partition, offset })
-        });
-        ticket.ok_or_else(|| {
-            let excerpt = format!("{text:.64}");
-            let text = format!("{excerpt:?} is not a ticket: pass that of a delayed event");
-            Error::local(ErrorCode::Malformed, text)
-        })
-    }
-}
-
-impl TryFrom<String> for Ticket {
-    type Error = Error;
-
-    fn try_from(text: String) -> Result<Self> {
-        text.parse()
-    }
-}
-
-impl From<Ticket> for String {
-    fn from(ticket: Ticket) -> Self {
-        ticket.to_string()
-    }
-}
-
 impl Queues {
     /// Gives a record its due time. Only queues obey it: groups and readers get the record as soon
     /// as it is published.
     ///
+    /// Returns the record to publish, and the ticket for [`Self::cancel`]. Do not change the record's
+    /// topic, key or partition afterwards.
+    ///
     /// # Errors
     /// `UNKNOWN_TOPIC`; `INVALID_DELAY` if the topic has no queue. The leader checks `delay-max`
     /// when the record is published.
-    pub async fn delay(&self, mut record: NewRecord, due: impl Into<Due>) -> Result<NewRecord> {
+    pub async fn delay(
+        &self,
+        mut record: NewRecord,
+        due: impl Into<Due>,
+    ) -> Result<(NewRecord, Ticket)> {
         record.topic = Arc::clone(&self.shared.written_topic(&record.topic).await?.name);
-        record.headers.retain(|header| header.key() != DUE_HEADER);
-        record.headers.push(self.due_header(&record.topic, due).await?);
-        Ok(record)
+        let due = self.due_time(&record.topic, due).await?;
+        let ticket = Ticket::new(&record, due);
+        Ok((ticket.attach(record)?, ticket))
     }
 
-    /// The header that [`Self::delay`] adds.
+    /// Checks a delay as [`Self::delay`] does, and returns its due time.
     ///
     /// # Errors
     /// As [`Self::delay`].
-    pub async fn due_header(&self, topic: &str, due: impl Into<Due>) -> Result<RecordHeader> {
-        let due_ms = due.into().resolve(self.shared.channels.now());
+    pub async fn due_time(&self, topic: &str, due: impl Into<Due>) -> Result<TimestampMs> {
+        let due: Due = due.into();
+        let now = self.shared.channels.now();
         let topic = &self.shared.written_topic(topic).await?.name;
         let check = |list: &v1::ListQueuesResponse| {
             if list.queues.is_empty() {
@@ -144,41 +103,9 @@ impl Queues {
                 );
                 return Err(Error::local(ErrorCode::InvalidDelay, text));
             }
-            Ok(RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into())))
+            Ok(due.time(now))
         };
         self.check(topic, ALL_QUEUES, check).await
-    }
-
-    /// The ticket of a delayed record that this client has just published.
-    ///
-    /// # Errors
-    /// If the receipt has no [offset](Receipt::offset). The record is stored, so do not publish it
-    /// again.
-    pub async fn ticket(&self, receipt: &Receipt) -> Result<Ticket> {
-        let Receipt { topic, partition, offset, .. } = receipt.clone();
-        let offset = offset.ok_or_else(|| {
-            let text = format!(
-                "the event was published to {topic}/{partition}, but cannot be cancelled, because \
-                 its offset is not known: do not publish it again"
-            );
-            Error::local(ErrorCode::InvalidDelay, text).with_unknown_effect()
-        })?;
-        let topic_id = self.shared.topic(&topic).await.map_err(Error::with_unknown_effect)?.id;
-        Ok(Ticket { topic, topic_id, partition, offset })
-    }
-
-    /// Withdraws a delayed record from every queue of its topic.
-    ///
-    /// # Errors
-    /// `TOO_LATE` if it is due: it may be delivered, or has been, unless it was cancelled before;
-    /// `INVALID_DELAY` if it has no due time.
-    pub async fn cancel(&self, ticket: &Ticket) -> Result<()> {
-        let Ticket { topic, topic_id, partition, offset } = ticket.clone();
-        // The call finds the leader in the cached metadata, so the topic must be there.
-        self.shared.topic(&topic).await?;
-        let topic_id = topic_id.to_bytes().to_vec().into();
-        let request = v1::CancelDelayedRequest { topic_id, partition, offset, timeout_ms: 0 };
-        self.shared.call_leader("cancel a record of", (&topic, partition), request).await.map(drop)
     }
 
     /// Looks up the queue to pass to [`Self::wait_settled`], and checks that it delivers events of
@@ -319,7 +246,7 @@ impl Queues {
             if error.is_not_found() {
                 self.shared.queues.clear();
                 let current = self.cached_queue(topic, &queue.name).await?;
-                // A reset gives the queue a new id, so retry with that id. Do not retry if the
+                // A recreated queue has a new id, so retry with that id. Do not retry if the
                 // topic was created again, because `offset` then names another record.
                 if current.topic_id == queue.topic_id && current.queue_id != queue.queue_id {
                     *queue = current;

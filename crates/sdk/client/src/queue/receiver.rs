@@ -44,7 +44,7 @@ const SLOW_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 /// further large responses would delay all of them until their locks end.
 const EXTRA_RECEIVE_BYTES_MAX: u32 = 128 << 10;
 /// How many consecutive "not found" errors of a node are retried before it counts as probed. A
-/// reset gives a queue a new id, and causes these errors until the node and the client know it.
+/// recreated queue has a new id, and causes these errors until the node and the client know it.
 const NOT_FOUND_RETRIES_MAX: u32 = 6;
 
 /// Receives the records of one or several queues. See [`Queues::receiver`].
@@ -623,7 +623,7 @@ impl Receiver {
             self.publish_state(self.client_state());
         }
 
-        // Do not return "not found": after a reset, nodes reject the queue's old id with that
+        // Do not return "not found": nodes reject the old id of a recreated queue with that
         // error. Only the next lookup shows whether the queue was really deleted.
         if affects_all && !error.is_not_found() { Err(error) } else { Ok(()) }
     }

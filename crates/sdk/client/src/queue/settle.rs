@@ -22,7 +22,7 @@ pub struct Receipt {
     pub topic: Arc<str>,
     /// The queue's name.
     pub queue: Arc<str>,
-    /// The queue's id, which a reset changes.
+    /// The queue's id.
     pub queue_id: u64,
     /// The record's partition.
     pub partition: u32,
@@ -134,7 +134,7 @@ impl Queues {
     /// Applies a verdict. It is safe to repeat. A lost lock is an outcome, and not an error.
     ///
     /// # Errors
-    /// `UNKNOWN_QUEUE` if the queue was reset or deleted since the record was received;
+    /// `UNKNOWN_QUEUE` if the queue was deleted since the record was received;
     /// `INVALID_DELAY` for a pause above the topic's limit.
     pub async fn settle_one(&self, settlement: Settlement) -> Result<SettleOutcome> {
         self.settle(&[settlement]).await.remove(0)

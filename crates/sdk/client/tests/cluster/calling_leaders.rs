@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::NewRecord;
+use quipu_client::queue::Ticket;
 use quipu_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -29,7 +30,7 @@ impl v1::queues_server::Queues for Node {
             }
             (_, false) => None,
         };
-        Ok(Response::new(v1::CancelDelayedResponse { error }))
+        Ok(Response::new(v1::CancelDelayedResponse { error, partition_counts: vec![1] }))
     }
 }
 
@@ -37,8 +38,8 @@ impl v1::queues_server::Queues for Node {
 async fn a_call_that_the_new_leader_has_rejected_does_not_stay_with_the_old_one() {
     let cluster = Cluster::start(2, 1).await;
     let client = cluster.client().await;
-    let receipt = client.publish(NewRecord::new("fees", "0")).await.unwrap();
-    let ticket = client.queues().ticket(&receipt).await.unwrap();
+    client.publish(NewRecord::new("fees", "0")).await.unwrap();
+    let ticket = Ticket::new(&NewRecord::new("fees", "0"), client.now());
 
     client.queues().cancel(&ticket).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The calls that deliver, settle and cancel the records of queues.
+//! The calls that deliver and settle the records of queues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +8,30 @@ use quipu_proto::v1;
 use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
 use quipu_types::queue::{self, Handling, QueueId, QueueRecord};
 use quipu_types::record::Record;
-use quipu_types::{ErrorCode, Offset, PartitionId, PartitionIndex, TopicId};
+use quipu_types::{ErrorCode, Offset, TimestampMs, TopicId};
 use tokio::time::{Instant, timeout_at};
 
+use crate::partition::{Partition, subject};
 use crate::refusal::{Refusal, Result};
 use crate::state::{Shared, State};
-use crate::topics::{parse_id, parse_partition};
+use crate::topics::parse_id;
+
+pub(super) const SYNCED: &str = "every change gives the partitions their queues";
 
 fn find(state: &State, queue: &v1::QueueRef) -> Result<(TopicId, Arc<QueueRecord>)> {
     let topic = state.topics.get(parse_id(&queue.topic_id)?)?;
     let id = QueueId::new(queue.queue_id);
     let record = queue::find(topic.name.as_str(), &topic.queues, &queue.name, id)?;
     Ok((topic.id, Arc::clone(record)))
+}
+
+pub(super) fn find_in<'a>(
+    state: &'a mut State,
+    queue: &v1::QueueRef,
+    partition: u32,
+) -> Result<(&'a mut Partition, Arc<QueueRecord>)> {
+    let (topic, record) = find(state, queue)?;
+    Ok((state.topics.get_mut(topic)?.partition_mut(partition)?, record))
 }
 
 pub(crate) async fn wait(
@@ -29,7 +41,8 @@ pub(crate) async fn wait(
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
     let mut changes = shared.changes();
     loop {
-        let (ready, next_ready_in) = shared.read(|state| ready(state, &request.queues))?;
+        let (ready, next_ready_in) =
+            shared.poll(|state, now| ready(state, &request.queues, now))?;
         let time_left = deadline.saturating_duration_since(Instant::now());
         if !ready.is_empty() || time_left.is_zero() {
             return Ok(v1::WaitReadyResponse { ready, error: None });
@@ -40,8 +53,11 @@ pub(crate) async fn wait(
 }
 
 /// The ready partitions, and the time until another record becomes ready.
-fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartition>, Duration)> {
-    let now = state.clock.now();
+fn ready(
+    state: &State,
+    queues: &[v1::QueueRef],
+    now: TimestampMs,
+) -> Result<(Vec<v1::ReadyPartition>, Duration)> {
     let mut ready = Vec::new();
     let mut next_ready_ms = i64::MAX;
     for queue in queues {
@@ -51,7 +67,8 @@ fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartiti
             if entries.ready(now, 1) > 0 {
                 ready.push(v1::ReadyPartition { queue_id: queue.queue_id, partition });
             }
-            if let Some(ready_at) = entries.next_ready_at(now) {
+            let due_at = entries.next_due_at().filter(|due| *due > now);
+            for ready_at in entries.next_ready_at(now).into_iter().chain(due_at) {
                 next_ready_ms = next_ready_ms.min(ready_at.get());
             }
         }
@@ -76,20 +93,24 @@ pub(crate) fn receive(
         bytes_max: if request.max_bytes == 0 { limit } else { request.max_bytes },
     };
     let Reply::Received(deliveries) = partition.apply(&command) else {
-        unreachable!("every change gives the partitions their queues");
+        unreachable!("{SYNCED}");
     };
 
-    // Consecutive offsets are read together, so that a batch is not decoded for each of its records.
-    let runs = deliveries.chunk_by(|a, b| a.offset.plus(1) == b.offset);
-    let records = runs.flat_map(|run| run.iter().zip(partition.records(run[0].offset)));
     Ok(v1::ReceiveResponse {
-        records: records.map(|(delivery, (_, record))| locked(delivery, record)).collect(),
+        records: read_locked(partition, &deliveries),
         lock_ms: queue.settings.lock.as_millis().try_into().expect("at most 12 hours"),
         dead_letters: queue.settings.dead_letters.clone(),
         max_deliveries: queue.settings.max_deliveries,
         has_more: partition.queues.get(queue.id).is_some_and(|entries| entries.ready(now, 1) > 0),
         error: None,
     })
+}
+
+pub(super) fn read_locked(partition: &Partition, deliveries: &[Delivery]) -> Vec<v1::LockedRecord> {
+    // Consecutive offsets are read together, so that a batch is not decoded for each of its records.
+    let runs = deliveries.chunk_by(|a, b| a.offset.plus(1) == b.offset);
+    let records = runs.flat_map(|run| run.iter().zip(partition.records(run[0].offset)));
+    records.map(|(delivery, (_, record))| locked(delivery, record)).collect()
 }
 
 fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
@@ -131,45 +152,11 @@ pub(crate) fn settle(state: &mut State, request: v1::SettleRequest) -> Result<v1
     let command = Command::Settle { queue: queue.id, now, rules, settlements };
     let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
     let Reply::Settled(outcomes) = partition.apply(&command) else {
-        unreachable!("every change gives the partitions their queues");
+        unreachable!("{SYNCED}");
     };
 
     let outcomes = outcomes.into_iter().map(v1::settle_response::Outcome::encode).collect();
     Ok(v1::SettleResponse { outcomes, error: None })
-}
-
-pub(crate) fn cancel(
-    state: &mut State,
-    request: v1::CancelDelayedRequest,
-) -> Result<v1::CancelDelayedResponse> {
-    let id = parse_partition(&request.topic_id, request.partition)?;
-    let offset = Offset::new(request.offset);
-    let record = state.topics.partition(id)?.record(offset)?;
-
-    let refusal = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
-    let due = quipu_delivery::due(&record)
-        .ok_or_else(|| refusal(ErrorCode::InvalidDelay, "the record has no due time"))?;
-
-    let topic = state.topics.get_mut(id.topic)?;
-    let queues = topic
-        .queues
-        .iter()
-        .filter(|(name, queue)| quipu_delivery::delivers(&record, name, &queue.settings))
-        .map(|(_, queue)| queue.id)
-        .collect();
-    let command = Command::Cancel { queues, offset, due };
-    let partition = topic.partition_mut(request.partition)?;
-
-    if due > state.clock.now() {
-        let reply = partition.apply(&command);
-        if matches!(reply, Reply::Done) {
-            return Ok(v1::CancelDelayedResponse::default());
-        }
-        if matches!(reply, Reply::Full) {
-            return Err(refusal(ErrorCode::QueueFull, "the queues are full"));
-        }
-    }
-    Err(refusal(ErrorCode::TooLate, "the record is already due"))
 }
 
 pub(crate) async fn wait_settled(
@@ -179,14 +166,15 @@ pub(crate) async fn wait_settled(
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
     let queue = request.queue.unwrap_or_default();
     let mut changes = shared.changes();
-    let index = PartitionIndex::new(request.partition);
+    let index = request.partition;
     let offset = Offset::new(request.offset);
 
     let handling = loop {
-        let handling = shared.read(|state| -> Result<_> {
-            let (topic, queue) = find(state, &queue)?;
-            let queues = &state.topics.partition(PartitionId::new(topic, index))?.queues;
-            Ok(queues.get(queue.id).map_or(Handling::Pending, |queue| queue.handling(offset)))
+        let handling = shared.poll(|state, _| -> Result<_> {
+            let (partition, record) = find_in(state, &queue, index)?;
+            let subject = subject(&queue.name, &record);
+            let inquiry = partition.queues.inquiry(subject, partition.progress(), offset);
+            Ok(partition.finish(inquiry.expect(SYNCED)).handling())
         })?;
         if handling != Handling::Pending {
             break handling;

@@ -163,7 +163,8 @@ async fn a_delay_of_three_days_follows_paused_time() -> Result<()> {
     let (client, delay) = (client(1, 0, None).await?, Duration::from_hours(72));
     sleep(60 * SECOND).await;
     let begun = Instant::now();
-    client.publish(client.queues().delay(NewRecord::new("fees", ""), delay).await?).await?;
+    let (record, _) = client.queues().delay(NewRecord::new("fees", ""), delay).await?;
+    client.publish(record).await?;
     assert!(receiver(&client).ready(Duration::MAX).await?);
     assert!((delay..delay + SECOND).contains(&begun.elapsed()), "{:?}", begun.elapsed());
     Ok(())

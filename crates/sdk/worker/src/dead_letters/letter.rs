@@ -7,8 +7,8 @@ use quipu_client::framework::{REDRIVE_TIMESTAMP, Undecodable};
 use quipu_client::{Error, NewRecord, Record, Result};
 use quipu_types::TimestampMs;
 pub use quipu_types::dead_letters::REDRIVE_GROUP;
-use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin};
-use quipu_types::queue::DUE_HEADER;
+use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin, topic_of};
+use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::record::RecordHeader;
 
 use super::{Audience, FailureDetails};
@@ -37,6 +37,8 @@ const UNDECODABLE: &str = "quipu-undecodable";
 /// The size in bytes of an event that was too large to store. The dead letter holds only its
 /// location.
 const TOO_LARGE: &str = "quipu-dlq-too-large";
+/// The longest key that such a dead letter keeps. A key alone can fill a batch.
+const LOCATION_KEY_BYTES_MAX: usize = 64 << 10;
 
 /// The header in which Spring stores the source topic of a dead letter. Ours have it too.
 const SPRING_TOPIC: &str = "kafka_dlt-original-topic";
@@ -126,13 +128,14 @@ impl DeadLetter {
     /// Adds the event to a dead letter that has only its location. Returns `None` if `event` is
     /// another one: the topic may have been created again, or the dead letter may be forged.
     pub(super) fn with_event(&self, event: &Record) -> Option<Self> {
-        let is_same =
-            self.refers_to(event) && number(&self.record, TOO_LARGE) == Some(content_bytes(event));
+        let is_same = self.refers_to(&stripped(event))
+            && number(&self.record, TOO_LARGE) == Some(content_bytes(event));
         if !is_same {
             return None;
         }
 
         let mut complete_letter = self.clone();
+        complete_letter.record.key.clone_from(&event.key);
         complete_letter.record.value.clone_from(&event.value);
         complete_letter.record.headers.retain(|header| header.key() != TOO_LARGE);
         complete_letter.record.headers.extend(own_headers(event));
@@ -263,17 +266,23 @@ pub(super) fn write(event: &Record, details: &FailureDetails<'_>, to: &str) -> N
     }
 }
 
-/// Creates a dead letter without the event's value and own headers.
+/// Creates a dead letter without the event's value and own headers, and without a long key.
 pub(super) fn write_location_only(
     event: &Record,
     details: &FailureDetails<'_>,
     to: &str,
 ) -> NewRecord {
-    let mut stripped_event = Record { value: None, ..event.clone() };
-    stripped_event.headers.retain(|header| [REDRIVES, REDRIVE_TIMESTAMP].contains(&header.key()));
-    let mut letter = write(&stripped_event, details, to);
+    let mut letter = write(&stripped(event), details, to);
     letter.headers.push(header(TOO_LARGE, content_bytes(event)));
     letter
+}
+
+/// What a dead letter with only a location keeps of its event.
+fn stripped(event: &Record) -> Record {
+    let key = event.key.clone().filter(|key| key.len() <= LOCATION_KEY_BYTES_MAX);
+    let mut rest = Record { key, value: None, ..event.clone() };
+    rest.headers.retain(|header| [REDRIVES, REDRIVE_TIMESTAMP].contains(&header.key()));
+    rest
 }
 
 /// The size of an event's value and headers.
@@ -290,6 +299,15 @@ pub fn is_letter(record: &Record) -> bool {
     record.header(TOPIC).is_some()
 }
 
+/// Whether a record is a dead letter in a dead-letter topic, and so needs no second one. Its headers
+/// alone do not show that, because any publisher can set or forward them.
+pub(super) fn is_stored_letter(record: &Record, template: &str) -> bool {
+    let Some(source) = record.header_text(TOPIC) else { return false };
+    let topic: &str = &record.topic;
+    topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq"))
+        || topic_of(template, source).is_ok_and(|name| name == topic)
+}
+
 /// How often an event has been redriven.
 pub(crate) fn redrives(record: &Record) -> u32 {
     number(record, REDRIVES).unwrap_or(0)
@@ -300,10 +318,11 @@ pub fn is_for_others(record: &Record, group: &str) -> bool {
     record.header_text(REDRIVE_GROUP).is_some_and(|addressee| addressee != group)
 }
 
-/// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`]. Its due time is
-/// omitted, because it would delay the dead letter or the redriven event.
+/// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`]. Its due time and
+/// ticket are omitted, because neither a dead letter nor a redriven event is delayed.
 fn own_headers(record: &Record) -> Vec<RecordHeader> {
-    let omitted = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, SPRING_TOPIC, DUE_HEADER];
+    let omitted =
+        [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, SPRING_TOPIC, DUE_HEADER, TICKET_HEADER];
     let is_own = |key: &str| !key.starts_with(PREFIX) && !omitted.contains(&key);
     record.headers.iter().filter(|header| is_own(header.key())).cloned().collect()
 }
@@ -329,7 +348,11 @@ mod tests {
             timestamp: TimestampMs::new(1_000),
             key: Some("T-1".into()),
             value: None,
-            headers: vec![RecordHeader::new("source", None), header(DUE_HEADER, 9_000)],
+            headers: vec![
+                RecordHeader::new("source", None),
+                header(DUE_HEADER, 9_000),
+                header(TICKET_HEADER, 1),
+            ],
         }
     }
 
@@ -366,6 +389,7 @@ mod tests {
             "retention counts from the failure"
         );
         assert_eq!(letter.record.header(DUE_HEADER), None);
+        assert_eq!(letter.record.header(TICKET_HEADER), None);
         assert_eq!(Vec::from_iter(letter.metadata()), [("ward", "7")]);
         assert!(is_letter(&letter.record) && !is_letter(&event));
         let place = (letter.topic.as_deref(), letter.partition, letter.offset);
@@ -398,6 +422,33 @@ mod tests {
             Record { value: None, ..event },
         ] {
             assert_eq!(place.with_event(&other), None);
+        }
+    }
+
+    #[test]
+    fn a_dead_letter_with_only_a_location_omits_a_long_key_and_a_redrive_restores_it() {
+        let key = Some("k".repeat(LOCATION_KEY_BYTES_MAX + 1).into());
+        let event = Record { key, ..event() };
+        let place = written_by(write_location_only, &event);
+        assert_eq!(place.record.key, None);
+
+        let redriven = place.with_event(&event).unwrap().event(Audience::OwnGroup).unwrap();
+        assert_eq!(redriven.key, event.key);
+    }
+
+    #[test]
+    fn only_a_dead_letter_in_a_dead_letter_topic_needs_no_second_one() {
+        for (topic, template, expected) in [
+            ("fees.dlq", "{topic}.dlq", true),
+            ("court.dlq.fees", "{topic}.dlq", true),
+            ("rejected", "rejected", true),
+            ("fees", "{topic}.dlq", false),
+            ("permits", "rejected", false),
+        ] {
+            let plain = Record { topic: topic.into(), ..event() };
+            assert!(!is_stored_letter(&plain, template), "{topic}");
+            let marked = Record { headers: vec![header(TOPIC, "fees")], ..plain };
+            assert_eq!(is_stored_letter(&marked, template), expected, "{topic}");
         }
     }
 

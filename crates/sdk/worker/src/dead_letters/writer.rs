@@ -124,7 +124,7 @@ impl DeadLetterWriter {
         unstored.insert(key, failure);
     }
 
-    /// Stores the dead letter of an event, unless the event is a dead letter itself. `template` names
+    /// Stores the dead letter of an event, unless it is one in a dead-letter topic. `template` names
     /// the topic as in [`crate::Worker::dead_letters`], which is created if it does not exist. A
     /// redrive is addressed to the group or queue `reader`, or else to all.
     ///
@@ -158,7 +158,7 @@ impl DeadLetterWriter {
         details: &FailureDetails<'_>,
         template: &str,
     ) -> Result<()> {
-        if letter::is_letter(event) {
+        if letter::is_stored_letter(event, template) {
             return Ok(());
         }
 

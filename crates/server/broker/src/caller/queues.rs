@@ -1,6 +1,8 @@
 //! The permissions for queues. A queue's name counts as a group's name. [`quipu_queues::Queues`]
 //! documents the operations that deliver records, and their errors.
 
+mod revise;
+
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,7 +95,6 @@ impl Caller {
         let (operation, queue_action, topic_action) = match request.change {
             QueueChange::Declare { .. } => ("DeclareQueue", Action::Join, Action::Subscribe),
             QueueChange::Alter { .. } => ("AlterQueue", Action::Reset, Action::Subscribe),
-            QueueChange::Reset { .. } => ("ResetQueue", Action::Reset, Action::Subscribe),
             QueueChange::Delete => ("DeleteQueue", Action::Forget, Action::Describe),
         };
 
@@ -190,7 +191,36 @@ impl Caller {
         self.require_receiver(slice::from_ref(&command.queue)).await?;
 
         let partition = PartitionId::new(command.queue.topic, command.partition);
-        let reserved_bytes = (command.records_max as usize)
+        let record_count = command.records_max as usize;
+        let receive = move |allowed_bytes: usize| async move {
+            // Lower the requested size, or the default 0, to `allowed_bytes`. A size above
+            // `QUEUE_RECEIVE_BYTES_MAX` is left unchanged, so that the queue rejects it.
+            let requested_bytes = command.bytes_max as usize;
+            if requested_bytes == 0
+                || (allowed_bytes..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested_bytes)
+            {
+                command.bytes_max = allowed_bytes.try_into().expect("it is at most 8 MiB");
+            }
+            let received = self.broker().queues().receive(command, deadline).await?;
+            Ok::<_, QueueError>((received.bytes, received))
+        };
+        let (received, permit) = self.read_records(record_count, quota, deadline, receive).await?;
+
+        let offsets = received.records.iter().map(|(delivery, _)| delivery.offset);
+        self.record_read_offsets(partition, offsets);
+        Ok((received, permit))
+    }
+
+    /// Reserves memory for a response with records, and charges them like a fetch. `read` gets the
+    /// number of bytes that it may read, and returns the number that it has read.
+    async fn read_records<T, F: Future<Output = Result<(usize, T), QueueError>>>(
+        &self,
+        record_count: usize,
+        quota: &FetchQuota,
+        deadline: Deadline,
+        read: impl FnOnce(usize) -> F,
+    ) -> Result<(T, FetchPermit), QueueError> {
+        let reserved_bytes = record_count
             .saturating_mul(RESERVED_RECORD_BYTES)
             .clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
         let memory = &self.broker().inner.fetch_memory;
@@ -203,33 +233,21 @@ impl Caller {
         };
 
         let allowed_bytes = self.fetch_bytes_max(reserved_bytes.min(bytes_max)).max(1);
-        // Lower the requested size, or the default 0, to `allowed_bytes`. A size above
-        // `QUEUE_RECEIVE_BYTES_MAX` is left unchanged, so that the queue rejects it.
-        let requested_bytes = command.bytes_max as usize;
-        if requested_bytes == 0
-            || (allowed_bytes..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested_bytes)
-        {
-            command.bytes_max = allowed_bytes.try_into().expect("it is at most 8 MiB");
-        }
-
-        let received = self.broker().queues().receive(command, deadline).await?;
+        let (bytes, records) = read(allowed_bytes).await?;
 
         // The first record may exceed the reservation. The excess is reserved if memory is free.
-        let excess_permits = received
-            .bytes
+        let excess_permits = bytes
             .checked_sub(reserved_bytes)
             .and_then(|excess_bytes| memory.try_acquire(quota, excess_bytes));
         if let Some(permits) = permits {
-            permit.grow(permits, received.bytes);
+            permit.grow(permits, bytes);
         }
         if let Some(permits) = excess_permits {
-            permit.grow(permits, received.bytes);
+            permit.grow(permits, bytes);
         }
 
-        self.charge_read([received.bytes as u64]);
-        let offsets = received.records.iter().map(|(delivery, _)| delivery.offset);
-        self.record_read_offsets(partition, offsets);
-        Ok((received, permit))
+        self.charge_read([bytes as u64]);
+        Ok((records, permit))
     }
 
     /// Applies a receiver's verdicts, such as acknowledgements, to locked records. Needs `join` and
@@ -256,25 +274,6 @@ impl Caller {
             .map(|((offset, _), _)| offset);
         self.record_acked_offsets(&queue.name, PartitionId::new(queue.topic, index), acked_offsets);
         Ok(outcomes)
-    }
-
-    /// Withdraws a delayed record from the queues of its topic. Needs `publish`.
-    pub async fn cancel_delayed(
-        &self,
-        partition: PartitionId,
-        offset: Offset,
-        deadline: Deadline,
-    ) -> Result<(), QueueError> {
-        self.require_topic(Action::Publish, partition.topic).await?;
-
-        let name = self.broker().topic_name(&partition.topic);
-        let call = AdminCall::new(
-            "CancelDelayed",
-            Action::Publish,
-            name.as_ref().map_or("", |it| it.as_str()),
-        )
-        .detail(self.partitions_text([(partition, Some(offset.get()))].into_iter()));
-        self.audited(call, self.broker().queues().cancel(partition, offset, deadline)).await
     }
 
     /// Waits until a record has left a queue. Needs `publish`, or the rights to describe the queue.
@@ -336,7 +335,7 @@ fn change_text(ChangeQueue { topic, change, .. }: &ChangeQueue) -> String {
     if let QueueChange::Declare { settings, .. } | QueueChange::Alter { settings } = change {
         parts.extend(settings.iter().map(|(key, value)| format!("{key}={value}")));
     }
-    if let QueueChange::Declare { starts, .. } | QueueChange::Reset { starts, .. } = change {
+    if let QueueChange::Declare { starts, .. } = change {
         parts.extend(starts.iter().map(|(partition, offset)| format!("{partition}={offset}")));
     }
     parts.join(" ")

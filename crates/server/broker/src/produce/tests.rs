@@ -75,7 +75,8 @@ pub(crate) fn broker() -> Broker {
     };
     let location = quipu_indexes::IndexLocation::Dir("never-opened".into());
     let indexes = quipu_indexes::Indexes::new(&node, location);
-    let (groups, queues) = (Coordinator::new(&node, None), quipu_queues::Queues::new(&node));
+    let groups = Coordinator::new(&node, None);
+    let queues = quipu_queues::Queues::new(&node, &indexes);
     Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes)
 }
 

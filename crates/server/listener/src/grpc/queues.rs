@@ -1,5 +1,7 @@
 //! The service `Queues`.
 
+mod revise;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,9 +13,9 @@ use quipu_proto::v1::wait_settled_response::Handling;
 use quipu_queues::delivery::{Delivery, Settlement};
 use quipu_queues::{DescribedPartition, QueueRef, ReceiveCommand};
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
-use quipu_types::queue::{self, QueueChange};
+use quipu_types::queue::{self, QueueChange, TicketSecret};
 use quipu_types::record::Record;
-use quipu_types::{Offset, PartitionId, QueueId};
+use quipu_types::{Offset, PartitionId, QueueId, TimestampMs};
 
 use super::call::{Call, Handled};
 use super::methods::Methods;
@@ -21,8 +23,10 @@ use super::refusal::Refusal;
 use super::validate;
 
 pub(super) fn register(methods: &mut Methods) {
-    methods.unary(declare).unary(alter).unary(reset).unary(delete).unary(list).unary(describe);
-    methods.unary(wait).unary(receive).unary(settle).unary(cancel).unary(wait_settled);
+    revise::register(methods);
+    methods.unary(declare).unary(alter).unary(delete).unary(list).unary(describe);
+    methods.unary(wait).unary(receive).unary(settle).unary(wait_settled);
+    methods.unary(cancel).unary(cancel_range);
 }
 
 async fn declare(
@@ -47,13 +51,6 @@ async fn alter(call: Call, request: v1::AlterQueueRequest) -> Handled<v1::AlterQ
     let queue =
         change_queue(call, request.topic, request.name, change, request.validate_only).await?;
     Ok(v1::AlterQueueResponse { queue, error: None })
-}
-
-async fn reset(call: Call, request: v1::ResetQueueRequest) -> Handled<v1::ResetQueueResponse> {
-    let change = QueueChange::Reset { id: new_id(), starts: parse_starts(request.start_offsets)? };
-    let queue =
-        change_queue(call, request.topic, request.name, change, request.validate_only).await?;
-    Ok(v1::ResetQueueResponse { queue, error: None })
 }
 
 async fn delete(call: Call, request: v1::DeleteQueueRequest) -> Handled<v1::DeleteQueueResponse> {
@@ -156,8 +153,23 @@ async fn cancel(
 ) -> Handled<v1::CancelDelayedResponse> {
     let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
     let partition = PartitionId::new(topic, validate::partition(request.partition));
-    call.caller.cancel_delayed(partition, Offset::new(request.offset), call.deadline).await?;
-    Ok(v1::CancelDelayedResponse::default())
+    let secret = TicketSecret::from_slice(&request.secret)
+        .ok_or_else(|| Refusal::malformed("secret", "it must have 16 bytes"))?;
+    let due = TimestampMs::new(request.due_ms);
+    let partition_counts =
+        call.caller.cancel_delayed(partition, secret, due, call.deadline).await?;
+    Ok(v1::CancelDelayedResponse { partition_counts, error: None })
+}
+
+async fn cancel_range(
+    call: Call,
+    request: v1::CancelRangeRequest,
+) -> Handled<v1::CancelRangeResponse> {
+    let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
+    let partition = PartitionId::new(topic, validate::partition(request.partition));
+    let offsets = request.start_offset..request.end_offset;
+    let (cancelled, next) = call.caller.cancel_range(partition, offsets, call.deadline).await?;
+    Ok(v1::CancelRangeResponse { cancelled, next_offset: next.map(Offset::get), error: None })
 }
 
 async fn wait_settled(
@@ -217,9 +229,9 @@ fn encode_locked_record((delivery, record): (Delivery, Record)) -> v1::LockedRec
 }
 
 fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
-    let DescribedPartition { queue, partition, summary, awaits_transaction, held, idle, oldest } =
+    let DescribedPartition { queue, partition, summary, awaits_transaction, held, idle, .. } =
         description;
-    let oldest = oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
+    let oldest = description.oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
         offset: entry.offset.get(),
         state: v1::QueueEntryState::encode(entry.state),
         visible_at_ms: entry.visible_at.get(),
@@ -231,6 +243,7 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         queue_id: queue.get(),
         partition: partition.get(),
         cursor: summary.cursor.get(),
+        floor: summary.floor.get(),
         backlog: summary.backlog,
         ready: summary.ready,
         locked: summary.locked,
@@ -240,11 +253,16 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         unstored: summary.unstored,
         lost: summary.lost,
         is_full: summary.is_full,
+        is_refilling: summary.is_refilling,
         awaits_transaction,
         held_bytes: held.map_or(0, |held| held.bytes),
         hold_ends_in_ms: held.map(|held| held.ends_in_ms),
         is_hold_urgent: held.is_some_and(|held| held.is_urgent),
         oldest_ready_ms: summary.oldest_ready_ms,
+        unsettled_age_ms: summary.unsettled_age_ms,
+        parked_keys: summary.parked_keys,
+        is_counting: description.is_counting,
+        is_loss_recent: description.is_loss_recent,
         idle_ms: idle.map(millis),
         oldest: oldest.collect(),
     }

@@ -55,18 +55,22 @@ fn the_bytes_are_those_of_the_documentation() {
 #[test]
 fn queues_are_a_section_after_the_producers() {
     let mut state = sample();
-    let sync = quipu_delivery::Command::Sync { counter: 0, queues: Vec::new() };
+    let sync = Command::Sync { counter: 0, queues: Vec::new() };
     Arc::make_mut(&mut state.queues).apply(&sync, state.progress);
     let plain = sample().encode();
     let with = |version, kind, length| {
         seal(
-            &[&[version], &plain[1..plain.len() - CRC_BYTES], &[kind, 0, 0, 0, length, 1, 0]]
-                .concat(),
+            &[
+                &[version],
+                &plain[1..plain.len() - CRC_BYTES],
+                &[kind, 0, 0, 0, length, 1, 0, 0, 0, 0, 0, 0],
+            ]
+            .concat(),
         )
     };
-    assert_eq!(state.encode(), with(1, 1, 2));
-    assert_eq!(PartitionCheckpoint::decode(&with(1, 1, 2)), Ok(state));
-    for invalid in [with(2, 1, 2), with(1, 2, 2), with(1, 1, 1), with(1, 1, 3)] {
+    assert_eq!(state.encode(), with(1, 1, 7));
+    assert_eq!(PartitionCheckpoint::decode(&with(1, 1, 7)), Ok(state));
+    for invalid in [with(2, 1, 7), with(1, 2, 7), with(1, 1, 6), with(1, 1, 8)] {
         PartitionCheckpoint::decode(&invalid).unwrap_err();
     }
 }

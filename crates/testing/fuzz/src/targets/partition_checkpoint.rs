@@ -80,7 +80,9 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("ok-producers", checkpoint(3, 2)),
         ("ok-trimmed", checkpoint(5, u64::MAX)),
     ];
-    partition.apply_to_queues(&super::queues::commands()[0]);
+    partition
+        .apply_to_queues(LeaderEpoch::new(1), &super::queues::commands()[0])
+        .expect("the disk has no faults");
     let state = partition.checkpoint().expect("the disk has no faults");
     seeds.push(("ok-queues", state.encode().to_vec()));
     let check = SlotCheck { slot: Slot::of("a"), checked_at: Offset::ZERO };

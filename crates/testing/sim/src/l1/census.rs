@@ -128,6 +128,18 @@ pub enum Event {
     Settled,
     /// A verdict arrived after its lock was lost or its record had left the queue.
     SettledLate,
+    /// A record of a parked key got its entry.
+    Swept,
+    /// A delayed record was delivered for the first time.
+    CameDue,
+    /// A cancellation was stored.
+    Cancelled,
+    /// An operator dropped, dead-lettered or ran a record.
+    Revised,
+    /// A reset moved the cursor of a queue back.
+    QueueReset,
+    /// A queue was purged in one partition.
+    QueuePurged,
     /// A partition moved to another shard.
     Adopted,
     /// An append to a stream was acknowledged.

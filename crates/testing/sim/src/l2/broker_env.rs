@@ -230,6 +230,7 @@ impl BrokerSimEnv {
                 name: TopicName::new(topic.name).expect("the topic name is valid"),
                 partitions: partitions.take(count).collect(),
                 partitions_first: PARTITIONS,
+                grown_to: Vec::new(),
                 replication: replication_factor,
                 config,
                 own: quipu_metadata::ConfigKey::all().collect(),

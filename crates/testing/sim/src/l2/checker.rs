@@ -1,5 +1,6 @@
 //! The checker's global view of batches, logs and groups.
 
+mod delays;
 mod groups;
 mod members;
 mod queues;
@@ -49,8 +50,13 @@ struct Send {
 
 #[derive(Debug, Default)]
 struct PartitionState {
-    /// The value of each record that was ever stored, by offset.
+    /// The value of each record that was ever stored, by offset. The other offsets below `end` are
+    /// the markers of queues.
     log: BTreeMap<u64, u64>,
+    end: u64,
+    delays: delays::Delays,
+    /// The key of each record that has one and is not delayed, by offset.
+    keys: BTreeMap<u64, Vec<u8>>,
     batches: VecDeque<Kept>,
     log_start: u64,
     acked_end: u64,
@@ -171,10 +177,21 @@ impl Checker {
         for (offset, record) in (base..).zip(records.map_err(|error| error.to_string())?) {
             let (_, record) = record.map_err(|error| error.to_string())?;
             self.stored(partition, offset, number(record.value.as_deref())?)?;
+            self.partition(partition).delays.stored(offset, &record);
+            if let (Some(key), None) = (&record.key, quipu_delivery::due(&record)) {
+                self.partition(partition).keys.insert(offset, key.to_vec());
+            }
         }
         let kept = Kept { end: self.end(partition), max_timestamp: header.max_timestamp.get() };
         self.partition(partition).batches.push_back(kept);
         Ok(())
+    }
+
+    /// Notes that a queue command appended a marker. Retention may delete it at any age.
+    pub(super) fn marked(&mut self, partition: PartitionId) {
+        let book = self.partition(partition);
+        book.end += 1;
+        book.batches.push_back(Kept { end: book.end, max_timestamp: 0 });
     }
 
     /// Notes that a record is in the log. Checks that it is there only once, that it is in its
@@ -202,6 +219,7 @@ impl Checker {
         let producer = send.producer;
         let book = self.partition(partition);
         book.log.insert(offset, number);
+        book.end = offset + 1;
         match book.last_of.insert(producer, number) {
             Some(last) if last > number => {
                 wrong(format!("after the later record {last} of producer {producer}"))
@@ -278,8 +296,13 @@ impl Checker {
 
     /// The end offset of a partition.
     pub(super) fn end(&self, partition: PartitionId) -> u64 {
-        let book = self.partitions.get(&partition);
-        book.and_then(|book| book.log.last_key_value()).map_or(0, |(last, _)| last + 1)
+        self.partitions.get(&partition).map_or(0, |book| book.end)
+    }
+
+    /// The offset of the first retained record from `from` on, or else the end offset.
+    pub(super) fn next_record(&self, partition: PartitionId, from: u64) -> u64 {
+        let book = &self.partitions[&partition];
+        book.log.range(from.max(book.log_start)..).next().map_or(book.end, |(offset, _)| *offset)
     }
 
     /// The end offset of the acknowledged records of a partition.
@@ -288,7 +311,7 @@ impl Checker {
     }
 
     /// Checks a record that was read. Its offset must be in the range `expected`; a higher offset
-    /// is allowed only if the records before it were deleted. Its value must match the log.
+    /// is allowed only after deleted records and markers. Its value must match the log.
     pub(super) fn read(
         &self,
         partition: PartitionId,
@@ -296,7 +319,7 @@ impl Checker {
         record: &Record,
     ) -> Result<(), String> {
         let (book, offset) = (&self.partitions[&partition], record.offset);
-        if !(*expected.start()..=book.log_start.max(*expected.end())).contains(&offset) {
+        if !(*expected.start()..=self.next_record(partition, *expected.end())).contains(&offset) {
             return Err(format!(
                 "a read of {partition} returns offset {offset}, expected {expected:?}"
             ));

@@ -1,11 +1,12 @@
-//! Stands in for the metadata group: it declares and resets queues, and moves partitions.
+//! Stands in for the metadata group: it declares and recreates queues, and moves partitions.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_metadata::PartitionMove;
 use quipu_runtime::Rng;
 use quipu_types::queue::QueueChange;
-use quipu_types::{MoveId, PartitionId};
+use quipu_types::{MoveId, PartitionId, QueueId};
 use tokio_util::sync::CancellationToken;
 
 use super::changes::{UNREAD, change, change_queue};
@@ -13,7 +14,7 @@ use super::client_env::ClientEnv;
 use super::trouble::Trouble;
 use crate::commands::{one_in, pick};
 
-/// The queues of each topic, with their `order`. The last one is reset repeatedly.
+/// The queues of each topic, with their `order`. The last one is recreated repeatedly.
 pub(super) const QUEUES: [(&str, &str); 2] = [("ordered", "key"), ("replayed", "none")];
 /// The time that a leader gets to create a queue before it is replaced.
 const SYNC_WAIT: Duration = Duration::from_millis(150);
@@ -37,7 +38,12 @@ pub(super) async fn run(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
     }
     let mut trouble =
         Trouble { env: env.clone(), rng: Rng::seeded(rng.next_u64()), stop: stop.clone() };
-    let reset = |id| QueueChange::Reset { id, starts: Vec::new() };
+    let recreate = |partition: PartitionId, name: &str| {
+        change(latest, partition.topic, |topic, version| {
+            let queue = topic.queues.get_mut(name).expect("it was declared");
+            Arc::make_mut(queue).id = QueueId::new(version);
+        });
+    };
     loop {
         let pause = tokio::time::sleep(Duration::from_millis(rng.below(PAUSE_MS)));
         if stop.run_until_cancelled(pause).await.is_none() {
@@ -47,10 +53,10 @@ pub(super) async fn run(env: ClientEnv, mut rng: Rng, stop: CancellationToken) {
         if one_in(&mut rng, 3) {
             start_move(&env, partition);
         } else if one_in(&mut rng, 3) {
-            change_queue(latest, partition.topic, QUEUES[1].0, reset);
+            recreate(partition, QUEUES[1].0);
         } else {
             // The next leader may find a queue in the partition that its image lacks.
-            change_queue(latest, partition.topic, UNREAD, reset);
+            recreate(partition, UNREAD);
             tokio::time::sleep(SYNC_WAIT).await;
             trouble.hand_over().await;
         }

@@ -66,6 +66,12 @@ impl Plan {
         self.seed % 4 == 3
     }
 
+    /// Whether the queues also have hot keys, delays and an operator. Only half of them do, because
+    /// cancellations make nodes refresh their metadata, which hides the faults of stale images.
+    pub(super) const fn has_waits(&self) -> bool {
+        self.seed % 8 == 7
+    }
+
     /// Whether there is also a store, whose partitions move.
     pub(super) const fn has_store(&self) -> bool {
         self.seed % 8 == 6
@@ -98,6 +104,10 @@ impl Plan {
             // A move needs a second shard, and slow members would only keep idle receivers running.
             plan.cluster.storage.shards = 2;
             plan.groups.iter_mut().for_each(|group| group.handle_ms = 20);
+        }
+        if plan.has_waits() {
+            // Retention would hide a record that a queue has lost.
+            plan.topics[0] = topic(rng, "orders", false);
         }
         plan
     }

@@ -55,6 +55,12 @@ pub enum Plant {
     LockIsUnchecked,
     /// A leader creates and removes queues without confirming its metadata.
     SyncIsUnconfirmed,
+    /// A queue delivers a delayed record that was cancelled.
+    CancelIsIgnored,
+    /// A queue delivers a delayed record before its due time.
+    DueIsEarly,
+    /// A queue loses the records of a parked key.
+    SweepSkips,
     /// Apply stores an append to a stream without checking its slot.
     SlotIsUnchecked,
     /// Snapshots and moves omit the slots of streams.
@@ -65,7 +71,7 @@ pub enum Plant {
 
 impl Plant {
     /// The planted bugs that are detected within a few dozen seeds.
-    pub const QUICK: [Self; 26] = [
+    pub const QUICK: [Self; 29] = [
         Self::CommitsAreUnfenced,
         Self::EpochStays,
         Self::GrantedEarly,
@@ -89,6 +95,9 @@ impl Plant {
         Self::QueuesNotInstalled,
         Self::LockIsUnchecked,
         Self::SyncIsUnconfirmed,
+        Self::CancelIsIgnored,
+        Self::DueIsEarly,
+        Self::SweepSkips,
         Self::SlotIsUnchecked,
         Self::SlotsNotInstalled,
         Self::StreamReadIsUnconfirmed,
@@ -119,6 +128,9 @@ impl Plant {
             Self::QueuesNotInstalled => Some("plant.queues.not-installed"),
             Self::LockIsUnchecked => Some("plant.queues.lock-unchecked"),
             Self::SyncIsUnconfirmed => Some("plant.queues.sync-unconfirmed"),
+            Self::CancelIsIgnored => Some("plant.queues.cancel-ignored"),
+            Self::DueIsEarly => Some("plant.queues.due-early"),
+            Self::SweepSkips => Some("plant.queues.sweep-skips"),
             Self::SlotIsUnchecked => Some("plant.streams.slot-unchecked"),
             Self::SlotsNotInstalled => Some("plant.streams.slots-not-installed"),
             Self::StreamReadIsUnconfirmed => Some("plant.streams.read-unconfirmed"),

@@ -1,5 +1,7 @@
 //! An application that publishes records with the real producer of `quipu_client`.
 
+mod waits;
+
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -65,19 +67,25 @@ impl Publisher {
         }
     }
 
-    /// Enqueues a record whose value is its number; the future resolves with its outcome.
+    /// Registers a record whose value is its number.
+    fn next_record(&self, partition: PartitionId) -> (u64, NewRecord) {
+        let broker_env = &self.env.broker_env;
+        let number = broker_env.checker().send(partition, self.number);
+        let record = NewRecord::new(broker_env.topic_of(partition), number.to_be_bytes().to_vec())
+            .partition(partition.index.get())
+            .timestamp(TimestampMs::new(broker_env.now_ms()));
+        (number, record)
+    }
+
+    /// Enqueues a record; the future resolves with its outcome.
     async fn enqueue(
         &mut self,
         producer: &Producer,
         partition: PartitionId,
     ) -> BoxFuture<'static, (u64, Result<Receipt>)> {
-        let broker_env = &self.env.broker_env;
-        let number = broker_env.checker().send(partition, self.number);
-        let scale = if broker_env.plan.has_compression() { 15 } else { 1 };
-        let record = NewRecord::new(broker_env.topic_of(partition), number.to_be_bytes().to_vec())
-            .key(vec![b'.'; scale * pick(&mut self.rng, &PADDINGS)])
-            .partition(partition.index.get())
-            .timestamp(TimestampMs::new(broker_env.now_ms()));
+        let (number, record) = self.next_record(partition);
+        let scale = if self.env.broker_env.plan.has_compression() { 15 } else { 1 };
+        let record = record.key(vec![b'.'; scale * pick(&mut self.rng, &PADDINGS)]);
         let enqueued = producer.enqueue(record).await;
         async move { (number, async { enqueued?.await }.await) }.boxed()
     }

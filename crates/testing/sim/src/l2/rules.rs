@@ -123,6 +123,9 @@ impl Watch for Rules {
             (Command::Queue { partition, command }, Outcome::Queue(reply)) => {
                 self.context.note(format_args!("{partition}: {command:?}"));
                 let reply = Reply::decode(reply).map_err(|error| error.to_string())?;
+                if step.after.progress(*partition) != step.before.progress(*partition) {
+                    checker.marked(*partition);
+                }
                 checker.queues_changed(*partition, command, &reply, &self.latest.image())
             }
             (Command::Group(command), Outcome::Group(answer)) => {

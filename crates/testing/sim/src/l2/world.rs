@@ -20,7 +20,7 @@ use super::plan::{GroupPlan, Plan};
 use super::producer::Publisher;
 use super::stream_client::StreamClient;
 use super::trouble::Trouble;
-use super::{controller, receiver};
+use super::{controller, operator, receiver};
 use crate::l1::census::Event;
 use crate::l1::nemesis::Nemesis;
 use crate::l1::run_context::RunContext;
@@ -150,6 +150,11 @@ impl World {
             let producer = Publisher { env: self.env(), number, rng: self.draw() };
             writing.push(producer.work(stop.clone()).boxed_local());
         }
+        if self.broker_env.plan.has_waits() {
+            let producer = Publisher { env: self.env(), number: 0, rng: self.draw() };
+            writing.push(producer.publish_waiting(stop.clone()).boxed_local());
+            writing.push(operator::run(self.env(), self.draw(), stop.clone()).boxed_local());
+        }
         if self.broker_env.plan.has_store() {
             writing
                 .push(controller::move_store(self.env(), self.draw(), stop.clone()).boxed_local());
@@ -212,7 +217,7 @@ impl World {
             let behind = partitions.into_iter().filter_map(|id| {
                 let (start, end) = (checker.log_start(id), checker.end(id));
                 let at = checker.position(name, id);
-                let is_behind = at.max(start) < end;
+                let is_behind = checker.next_record(id, at) < end;
                 is_behind.then(|| {
                     format!(
                         "group {name} is at position {at} of {id}, which has offsets {start} to \
@@ -261,7 +266,7 @@ impl World {
             self.broker_env.checker().read(partition, next..=next, &record)?;
             next = record.offset + 1;
         }
-        if next.max(self.broker_env.checker().log_start(partition)) < end {
+        if self.broker_env.checker().next_record(partition, next) < end {
             return Err(format!(
                 "the read of {partition} stops at offset {next}, before the end offset {end}"
             ));

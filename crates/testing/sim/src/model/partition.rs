@@ -118,8 +118,12 @@ impl PartitionModel {
         outcome
     }
 
-    pub(super) fn change_queues(&mut self, command: &Command) -> Outcome {
-        Outcome::Queue(self.queues.apply(command, self.progress()).encode().into())
+    pub(super) fn change_queues(&mut self, term: Term, command: &Command) -> Outcome {
+        let applied = self.queues.apply(command, self.progress());
+        if let Some(marker) = &applied.marker {
+            self.store(term, &ValidatedBatch::queue_marker(marker.now, &marker.payload));
+        }
+        Outcome::Queue(applied.reply.encode().into())
     }
 
     pub(super) fn import(&mut self, log_start: Offset, batch: &ValidatedBatch) -> Outcome {

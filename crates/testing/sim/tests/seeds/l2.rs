@@ -40,8 +40,9 @@ fn run_series(offsets: Range<u64>, nth: fn(u64) -> u64, frequencies: &[(Event, u
     check_seeds(offsets, &coverage, |at| run(nth(at)));
 }
 
-fn run_with_queues(offsets: Range<u64>) {
-    let frequencies = [(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)];
+fn run_with_queues(offsets: Range<u64>, rare_events: &[Event]) {
+    let mut frequencies = vec![(Event::Settled, 100), (Event::SettledLate, 3), (Event::Adopted, 1)];
+    frequencies.extend(rare_events.iter().map(|event| (*event, 1)));
     run_series(offsets, |at| 4 * at + 3, &frequencies);
 }
 
@@ -71,13 +72,21 @@ fn streams_are_linearizable_in_many_seeds() {
 
 #[test]
 fn queues_settle_every_record_once() {
-    run_with_queues(0..SEEDS_QUICK);
+    run_with_queues(0..SEEDS_QUICK, &[Event::CameDue]);
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn queues_settle_every_record_once_in_many_seeds() {
-    run_with_queues(SEEDS_QUICK..SEEDS_QUICK + SEEDS);
+    let rare_events = [
+        Event::Swept,
+        Event::CameDue,
+        Event::Cancelled,
+        Event::Revised,
+        Event::QueueReset,
+        Event::QueuePurged,
+    ];
+    run_with_queues(SEEDS_QUICK..SEEDS_QUICK + SEEDS, &rare_events);
 }
 
 #[test]

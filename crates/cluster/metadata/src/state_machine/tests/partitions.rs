@@ -35,6 +35,19 @@ fn new_partitions_follow_the_old_ones_which_stay_where_they_are() {
 }
 
 #[test]
+fn a_topic_and_its_backup_have_each_partition_count_once() {
+    let mut state = formed(3);
+    run(&mut state, topic("fees", 1, 4, None)).expect("create");
+    for total in [6, 6, 9] {
+        run(&mut state, add(1, total)).expect("add");
+    }
+
+    let saved = crate::restore::saved_topic(state.image.topic(&name("fees")).expect("there"));
+    let fees: TopicRecord = crate::restore::decode(saved.as_bytes()).expect("decode");
+    assert_eq!(fees.partition_counts(), [4, 6, 9]);
+}
+
+#[test]
 fn a_topic_that_grew_is_placed_as_if_created_so() {
     let mut grown = formed(3);
     let mut large = grown.clone();

@@ -213,16 +213,23 @@ fn full_source() -> Replica {
     source.checkpoint();
     let queues: Vec<_> = (1..=100).map(|id| (QueueId::new(id), Offset::ZERO)).collect();
     source.apply(vec![to_queues(QueueCommand::Sync { counter: 0, queues: queues.clone() })]);
-    for (queue, from) in queues {
-        let count: u32 = if queue.get() == 1 { 41_000 } else { 200 };
+    for (queue, _) in queues {
+        let count: u32 = if queue.get() == 1 { 32_000 } else { 100 };
         let entry = |at: u32| Admitted {
             offset: Offset::new(at.into()),
             visible_at: TimestampMs::new(0),
             key_hash: at % 5_000,
             bytes: 8,
+            ..Admitted::default()
         };
         let (to, entries) = (Offset::new(count.into()), (0..count).map(entry).collect());
-        source.apply(vec![to_queues(QueueCommand::Admit { queue, from, to, entries })]);
+        source.apply(vec![to_queues(QueueCommand::admit(
+            queue,
+            0,
+            TimestampMs::new(0),
+            to,
+            entries,
+        ))]);
     }
     source
 }
@@ -261,9 +268,9 @@ fn full_producer_and_queue_tables_survive_a_restart_a_snapshot_and_a_move() {
     assert!(second == follower.apply(lock) && second != first, "locks continue");
 
     let handle = to.machine().env.table.handle(partition(0)).unwrap();
-    assert_eq!(handle.queues().borrow().entry_count(), 40_000 + 99 * 100);
+    assert_eq!(handle.queues().borrow().entry_count(), 32_000 + 99 * 100);
     to.apply(vec![trim(0, 100)]);
-    assert_eq!(handle.queues().borrow().entry_count(), 39_900);
+    assert_eq!(handle.queues().borrow().entry_count(), 31_900);
 }
 
 #[test]

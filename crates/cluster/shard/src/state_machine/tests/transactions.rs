@@ -29,7 +29,7 @@ fn enlistment(producer: u64, number: u64) -> Enlistment {
     Enlistment { key, epoch, coordinator: SHARD }
 }
 
-fn handle(replica: &mut Replica) -> PartitionHandle {
+pub(super) fn handle(replica: &mut Replica) -> PartitionHandle {
     replica.machine().env.table.handle(partition(0)).unwrap()
 }
 
@@ -49,7 +49,7 @@ fn read(replica: &mut Replica, from: u64) -> Vec<Seen> {
     seen
 }
 
-fn compact(replica: &mut Replica) -> u64 {
+pub(super) fn compact(replica: &mut Replica) -> u64 {
     let (until, now) = (Offset::new(u64::MAX), TimestampMs::new(1));
     let (lag_min_ms, lag_max_ms, tombstone_ms) = (0, 0, 0);
     let rule = CompactionRule {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Result;
 use quipu_client::queue::{NewQueue, QueueDescription};
-use quipu_client::{ErrorCode, Start};
+use quipu_client::{ErrorCode, NewRecord, Start};
 use quipu_events::{Attempt, BusError, Handling, Retries, Running, Service, ServiceError, State};
 use quipu_worker::{Breaker, Worker};
 use tokio::sync::Notify;
@@ -332,6 +332,8 @@ async fn a_service_follows_a_reset_and_fails_after_a_deletion() -> Result<()> {
     let running = started(service(&bus).start_at(Start::Latest).on(score)).await?;
     publish(&bus, [2]).await?;
     assert_eq!(bus.next::<Scored>().await, Scored(2));
+    // A reset replays the event only after its ack.
+    sleep(SECOND).await;
     queues.reset("cases", QUEUE, Start::Earliest).await?;
     assert_eq!(bus.next::<Scored>().await.0 + bus.next::<Scored>().await.0, 3);
     queues.delete("cases", QUEUE).await?;
@@ -407,6 +409,21 @@ async fn an_event_is_delivered_after_72_hours_unless_it_is_cancelled() -> Result
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_ticket_of_an_outbox_row_fits_the_record_that_the_relay_publishes() -> Result<()> {
+    let bus = Bus::memory("court").topic_prefix("north");
+    let delayed = bus.publish(filed(1)).tenant("west").delayed(60 * SECOND)?;
+    let ticket = delayed.ticket().clone();
+    let row = delayed.into_outbox_row().await?;
+
+    let record = NewRecord::new(row.topic.as_str(), "").key(row.key.unwrap());
+    let headers: serde_json::Value = serde_json::from_str(&row.headers)?;
+    for header in ticket.attach(record)?.headers {
+        assert_eq!(headers[header.key()], str::from_utf8(header.value().unwrap())?);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_publisher_learns_whether_a_handler_has_succeeded() -> Result<()> {
     let (bus, wait) = (Bus::memory("court").topic_prefix("north"), 10 * SECOND);
     let _running = started(service(&bus).on(slow)).await?;
@@ -420,4 +437,18 @@ async fn a_publisher_learns_whether_a_handler_has_succeeded() -> Result<()> {
     assert_eq!(bus.publish(&closed).handled_by(QUEUE, wait).await?, Handling::NotHandled);
     assert_eq!(dead_letters(&bus, "north.cases.dlq").await.len(), 1);
     Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_that_a_store_may_drop_needs_its_ticket_first() {
+    #[derive(Event, Serialize, Deserialize)]
+    #[event(topic = "accounts", store, key = account)]
+    struct Reminded {
+        account: String,
+    }
+
+    let bus = Bus::memory("court");
+    let event = bus.publish(Reminded { account: "a".to_owned() }).id("1");
+    let error = event.after(SECOND).await.unwrap_err();
+    assert!(matches!(error, BusError::Client(it) if it.to_string().contains("use `delayed`")));
 }

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use futures::future::{join_all, select_all, try_join_all};
 use parking_lot::Mutex;
 use quipu_client::queue::{
-    Handling, Locked, NewQueue, QueueDescription, Receipt, Receiver, SettleOutcome, Ticket,
+    Delayed, EntryState, Filter, Handling, Locked, NewQueue, QueueDescription, Receipt, Receiver,
+    ReviseOutcome, Revision, SettleOutcome, Span, Ticket, Verb,
 };
 use quipu_client::{ErrorCode, NewRecord, Start};
 use quipu_testkit::until;
@@ -40,6 +41,15 @@ impl Fixture {
         .await
     }
 
+    async fn has_delayed(&self, name: &str, count: u64) -> Result<()> {
+        until("the number of delayed records", WAIT, || async {
+            let delayed = self.state(name).await?.sum(|it| it.delayed);
+            ensure!(delayed == count, "{delayed} records are delayed, and not {count}");
+            Ok(())
+        })
+        .await
+    }
+
     async fn publish_all(&self, records: impl Iterator<Item = NewRecord>) -> Result<()> {
         for record in records {
             drop(self.client.enqueue(record).await?);
@@ -49,8 +59,9 @@ impl Fixture {
 
     async fn publish_after(&self, value: &str, delay: Duration) -> quipu_client::Result<Ticket> {
         let queues = self.client.queues();
-        let record = queues.delay(self.record(value), delay).await?;
-        queues.ticket(&self.client.publish(record).await?).await?.to_string().parse()
+        let (record, ticket) = queues.delay(self.record(value), delay).await?;
+        self.client.publish(record).await?;
+        ticket.to_string().parse()
     }
 }
 
@@ -76,20 +87,69 @@ pub(super) async fn a_queue_gets_only_its_types_and_a_full_one_does_not_stop_it(
     it: &Fixture,
 ) -> Result<()> {
     it.create(1).await?;
-    it.open(it.queue("full")).await?;
+    let mut full = it.open(it.queue("full")).await?;
     let mut fees = it.open(it.queue("fees").set("types", "Fee")).await?;
-    let delayed = it.client.queues().delay(it.record(""), HOUR).await?;
-    it.publish_all(std::iter::repeat_n(delayed, PARTITION_QUEUE_ENTRIES_MAX + 1)).await?;
-    until("a full queue", WAIT, || async {
-        ensure!(it.state("full").await?.partitions[0].is_full);
-        Ok(())
-    })
-    .await?;
+    it.publish_all(std::iter::repeat_n(it.record(""), PARTITION_QUEUE_ENTRIES_MAX)).await?;
+    while !it.state("full").await?.partitions[0].is_full {
+        full.receive(1_000, Duration::from_secs(1)).await?;
+    }
     let typed = ["Fine", "Fee"].map(|name| it.record(name).header("ce_type", name));
     it.publish_all(typed.into_iter()).await?;
     assert_eq!(value(&next(&mut fees).await?.record), "Fee");
     assert_eq!(it.state("fees").await?.unsettled(), 1);
     Ok(())
+}
+
+pub(super) async fn a_stuck_key_blocks_no_other_and_then_arrives_in_order(
+    it: &Fixture,
+) -> Result<()> {
+    it.create(1).await?;
+    let mut receiver = it.open(it.queue("q").set("order", "key")).await?;
+    it.publish_all(std::iter::repeat_n(it.record("stuck").key("north"), 80)).await?;
+    let mut held = next(&mut receiver).await?;
+    it.client.publish(it.record("other").key("south")).await?;
+    assert_eq!(value(&next(&mut receiver).await?.record), "other");
+    assert_eq!(it.state("q").await?.sum(|it| it.blocked), 79);
+
+    for offset in 1..80 {
+        it.client.queues().settle_one(held.receipt.ack()).await?;
+        held = next(&mut receiver).await?;
+        assert_eq!(held.record.offset, offset);
+    }
+    Ok(())
+}
+
+pub(super) async fn delays_are_listed_revised_cancelled_and_purged(it: &Fixture) -> Result<()> {
+    it.create(1).await?;
+    let queues = it.client.queues();
+    let queue = queues.declare(it.queue("q")).await?.queue;
+    for value in ["dropped", "dead", "run", "cancelled", "kept"] {
+        it.publish_after(value, HOUR).await?;
+    }
+    it.has_delayed("q", 5).await?;
+
+    let mut letters = Vec::new();
+    for (offset, verb) in [(0, Verb::Drop), (1, Verb::DeadLetter), (2, Verb::Run)] {
+        let revision = Revision { verb, includes_locked: false };
+        assert_fails(
+            queues.revise(&queue, 0, &[offset, 99], revision).await,
+            ErrorCode::OffsetOutOfRange,
+        );
+        let revised = queues.revise(&queue, 0, &[offset], revision).await?;
+        assert_eq!(revised.outcomes, [ReviseOutcome::Done]);
+        letters.extend(revised.locked.iter().map(|it| value(&it.record)));
+    }
+    assert_eq!(letters, ["dead"]);
+    assert_eq!(value(&next(&mut it.receiver("q")).await?.record), "run");
+    assert_eq!(queues.cancel_range(&it.topic, 0, 3..4).await?, 1);
+
+    let filter = Filter { key: None, state: Some(EntryState::Delayed) };
+    let listed =
+        queues.unsettled(&queue, &mut Span { partition: 0, offsets: 0..5 }, &filter).await?;
+    assert_eq!(Vec::from_iter(listed.iter().map(|it| it.offset)), [4]);
+    queues.purge(&it.topic, "q", Delayed::Keep).await?;
+    assert_eq!(it.state("q").await?.sum(|it| it.locked), 0);
+    it.has_delayed("q", 1).await
 }
 
 pub(super) async fn sixty_four_keys_keep_their_order_through_retries(it: &Fixture) -> Result<()> {
@@ -132,20 +192,65 @@ pub(super) async fn a_delayed_record_is_not_early_blocks_no_other_and_can_be_can
         assert_fails(it.publish_after("too long", delay).await, ErrorCode::InvalidDelay);
     }
     let (queues, mut receiver, begun) = (it.client.queues(), it.receiver("q"), it.client.now());
-    let plain = queues.ticket(&it.client.publish(it.record("now")).await?).await?;
+    let plain = it.client.publish(it.record("now")).await?.offset.context("no offset")?;
     queues.cancel(&it.publish_after("cancelled", Duration::from_secs(8)).await?).await?;
     let soon = it.publish_after("soon", Duration::from_secs(8)).await?;
     assert_eq!(value(&next(&mut receiver).await?.record), "now");
     assert_eq!(value(&next(&mut receiver).await?.record), "soon");
     assert!(it.client.now().get() >= begun.get() + 8_000);
     assert_fails(queues.cancel(&soon).await, ErrorCode::TooLate);
-    assert_fails(queues.cancel(&plain).await, ErrorCode::InvalidDelay);
-    assert_fails(queues.cancel(&Ticket { offset: 99, ..plain }).await, ErrorCode::OffsetOutOfRange);
+    assert_fails(
+        queues.cancel_range(&it.topic, 0, plain..plain + 1).await,
+        ErrorCode::InvalidDelay,
+    );
+    assert_fails(queues.cancel_range(&it.topic, 0, 99..100).await, ErrorCode::OffsetOutOfRange);
     for waiting in [1, 0] {
-        assert_eq!(it.state("q").await?.sum(|it| it.delayed), waiting);
+        it.has_delayed("q", waiting).await?;
         queues.cancel(&later).await?;
     }
     Ok(())
+}
+
+pub(super) async fn a_ticket_cancels_its_copies_under_each_partition_count(
+    it: &Fixture,
+) -> Result<()> {
+    it.create(1).await?;
+    it.open(it.queue("q")).await?;
+    let queues = it.client.queues();
+    // This key is in partition 1 of 5.
+    let (record, ticket) = queues.delay(it.record("copy").key("foobar"), HOUR).await?;
+    it.client.publish(record.clone()).await?;
+
+    // Another client adds the partitions, so the one that cancels may not know them.
+    let other = Box::pin(it.builder.clone().connect()).await?;
+    other.admin().add_partitions(&it.topic, 5).await?;
+    assert_eq!(other.publish(record).await?.partition, 1);
+    it.has_delayed("q", 2).await?;
+
+    queues.cancel(&ticket).await?;
+    it.has_delayed("q", 0).await
+}
+
+pub(super) async fn a_guessed_ticket_and_a_hash_from_the_log_cancel_nothing(
+    it: &Fixture,
+) -> Result<()> {
+    it.create(1).await?;
+    it.open(it.queue("q")).await?;
+    let queues = it.client.queues();
+    let ticket = it.publish_after("kept", HOUR).await?;
+    let [_, header] = ticket.headers();
+    let hash = str::from_utf8(header.value().context("no hash")?)?;
+
+    queues.cancel(&Ticket::new(&it.record(""), ticket.due())).await?;
+    for half in [&hash[..32], &hash[32..]] {
+        let body = format!("{}~0~{}~{half}", it.topic, ticket.due().get());
+        let forged = format!("{body}~{:08x}", quipu_types::key_hash(body.as_bytes()));
+        queues.cancel(&forged.parse::<Ticket>()?).await?;
+    }
+
+    // A count that includes this record also includes the effects of the cancellations.
+    it.publish_after("last", HOUR).await?;
+    it.has_delayed("q", 2).await
 }
 
 pub(super) async fn waiting_until_handled_has_four_results(it: &Fixture) -> Result<()> {
@@ -172,7 +277,7 @@ pub(super) async fn waiting_until_handled_has_four_results(it: &Fixture) -> Resu
         assert_eq!((results, outcome?), (vec![expected; 300], SettleOutcome::Done));
     }
     let purged = it.client.publish(fee()).await?;
-    queues.reset(&it.topic, "q", Start::Latest).await?;
+    queues.purge(&it.topic, "q", Delayed::Keep).await?;
     assert_eq!(queues.wait_settled(&queue, &purged, WAIT).await, Handling::Unknown);
     Ok(())
 }
@@ -252,10 +357,8 @@ pub(super) async fn a_receiver_follows_a_reset_and_new_partitions_until_the_queu
     let queues = operator.queues();
     assert_fails(queues.reset(&it.topic, "q", Start::Offset(3)).await, ErrorCode::OffsetOutOfRange);
     queues.reset(&it.topic, "q", Start::Earliest).await?;
-    for expected in ["a", "b"] {
-        assert_eq!(value(&next(&mut receiver).await?.record), expected);
-    }
-    assert_fails(queues.settle_one(old.receipt.ack()).await, ErrorCode::UnknownQueue);
+    assert_eq!(value(&next(&mut receiver).await?.record), "a");
+    assert_eq!(queues.settle_one(old.receipt.ack()).await?, SettleOutcome::Done);
     assert_eq!(receiver.receive(1, Duration::from_millis(300)).await?, []);
     operator.admin().add_partitions(&it.topic, 2).await?;
     operator.publish(it.record("c").partition(1)).await?;

@@ -257,10 +257,12 @@ impl Checker {
                  {end}"
             ));
         }
+        let log = &self.partitions[&partition].log;
+        let records = Vec::from_iter((from..after).filter(|offset| log.contains_key(offset)));
         let progress = self.group(group).partitions.entry(partition).or_default();
         let is_known =
             |offset: &u64| progress.handled.contains(offset) || progress.skipped.contains(offset);
-        match (from..after).find(|offset| !is_known(offset)) {
+        match records.into_iter().find(|offset| !is_known(offset)) {
             None => {
                 progress.position = after;
                 Ok(())

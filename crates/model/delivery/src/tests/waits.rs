@@ -1,0 +1,176 @@
+//! The cases of waiting records that the random histories do not check.
+
+use quipu_types::queue::Selection;
+
+use super::partition::{Event, Partition, ticket};
+use super::*;
+
+/// Publishes a record that is due in `ms`, and lets queue `A` pass over it.
+fn delay(partition: &mut Partition, ms: i64) -> TimestampMs {
+    let due = partition.after(ms);
+    partition.publish(Event { due: Some(due), ..Event::default() });
+    partition.admit(A);
+    due
+}
+
+#[test]
+fn a_late_cancel_fails_even_without_queues_and_a_repeated_one_is_recognised() {
+    let mut partition = Partition::new();
+    let cancelled = delay(&mut partition, 10);
+    let delivered = delay(&mut partition, 20);
+    let commands = [cancelled, delivered].map(|due| partition.cancel(due));
+    assert_eq!(partition.apply(&commands[0]), Reply::Done);
+
+    partition.now = delivered;
+    partition.admit(A);
+    partition.apply(&Command::Sync { counter: 1, queues: Vec::new() });
+    for (command, due) in commands.iter().zip([cancelled, delivered]) {
+        assert_eq!(partition.apply(command), Reply::TooLate);
+        let check = partition.queues.cancel_check(partition.log(), due, Target::Ticket(ticket()));
+        assert_eq!(partition.finish(check).is_cancelled(), due == cancelled);
+    }
+}
+
+#[test]
+fn later_cancels_neither_invalidate_an_admission_nor_make_it_wait_for_the_index() {
+    let mut partition = Partition::new();
+    partition.now = delay(&mut partition, 10);
+    let fence = partition.finish(partition.admission(A).unwrap()).into_command().unwrap();
+    partition.apply(&fence);
+    let old_index = partition.index.clone();
+
+    let cancel = partition.cancel(partition.after(50));
+    partition.apply(&cancel);
+    let mut admission = partition.admission(A).unwrap();
+    assert_eq!(partition.step(&mut admission, &old_index, 9), Ok(()));
+    partition.apply(&cancel);
+    partition.apply(&admission.into_command().unwrap());
+    assert_eq!(partition.receive(A, 9).len(), 1);
+}
+
+#[test]
+fn a_due_record_is_described_before_its_admission_and_without_a_census() {
+    let is_refilling =
+        |it: &Partition| it.queues.describe(A, it.now, it.end(), usize::MAX).unwrap().is_refilling;
+    let mut partition = Partition::new();
+    let due = delay(&mut partition, 10);
+    assert!(!is_refilling(&partition));
+
+    partition.now = due;
+    assert!(is_refilling(&partition));
+    partition.admit(A);
+    assert!(!is_refilling(&partition));
+}
+
+#[test]
+fn a_drop_stays_when_the_queue_is_renamed() {
+    let mut partition = Partition::new();
+    let offset = partition.publish(Event::default());
+    let command = partition.revision(A, Verb::Drop, offset);
+    partition.apply(&command);
+    partition.queues.rename(|id| if id == A { B } else { A });
+
+    for (id, expected) in [(A, Handling::Pending), (B, Handling::NotHandled)] {
+        let subject = partition.subject(id);
+        let inquiry = partition.queues.inquiry(subject, partition.log(), offset);
+        assert_eq!(partition.finish(inquiry.unwrap()).handling(), expected);
+    }
+}
+
+#[test]
+fn a_trimmed_delay_is_reported_even_if_the_index_was_rebuilt() {
+    let mut partition = Partition::new();
+    partition.now = delay(&mut partition, 10);
+    partition.trim(Offset::new(1));
+    partition.prune(Offset::new(1));
+    partition.admit(A);
+    partition.recount();
+    assert_eq!((partition.queue(A).lost(), partition.queue(A).floor().get()), (1, 1));
+}
+
+#[test]
+fn the_row_of_an_erased_delay_does_not_hold_the_floor() {
+    let mut partition = Partition::new();
+    let cancelled = delay(&mut partition, 20);
+    let erased = partition.publish(Event { due: Some(partition.after(10)), ..Event::default() });
+    partition.erase(erased);
+    partition.apply(&partition.cancel(cancelled));
+    partition.admit(A);
+    partition.recount();
+    assert_eq!(partition.queue(A).floor(), partition.end());
+}
+
+#[test]
+fn the_age_of_a_delayed_record_starts_at_its_due_time() {
+    let mut partition = Partition::new();
+    delay(&mut partition, 60_000);
+    delay(&mut partition, 90_000);
+    partition.now = partition.after(65_000);
+    let unadmitted = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
+    assert_eq!((unadmitted.ready, unadmitted.unsettled_age_ms), (0, 5_000));
+    partition.admit(A);
+
+    let mut summary = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
+    summary.add_waiting(partition.finish(partition.census().unwrap()).counts()[&A], partition.now);
+    assert_eq!((summary.ready, summary.delayed, summary.unsettled_age_ms), (1, 1, 5_000));
+}
+
+#[test]
+fn postponing_keeps_the_deliveries_and_ends_with_the_credit() {
+    let mut partition = Partition::new();
+    partition.queues.bounds.crowded = 0;
+    for _ in 0..100 {
+        partition.publish(Event::default());
+    }
+
+    for round in 1..=12 {
+        partition.admit(A);
+        let records = partition.receive(A, 1_000);
+        assert_eq!(records.len(), 100);
+        for delivery in records {
+            assert_eq!(delivery.deliveries, round);
+            partition.settle(A, delivery, Some(3_600_000));
+        }
+        if let Some(command) = partition.postponement(A) {
+            partition.apply(&command);
+        }
+        partition.now = partition.after(3_600_000);
+    }
+    // The records pay for eight markers, and those markers pay for a smaller ninth.
+    assert_eq!(partition.end().get(), 100 + 9);
+}
+
+#[test]
+fn a_count_is_outdated_if_it_is_old_and_far_behind_the_cursor() {
+    let mut partition = Partition::new();
+    delay(&mut partition, 100_000);
+    let waiting = partition.finish(partition.census().unwrap()).counts()[&A];
+
+    for (offsets, ms, is_outdated) in [(9, 60_000, false), (5_000, 9, false), (5_000, 60_000, true)]
+    {
+        let cursor = partition.end().plus(offsets);
+        assert_eq!(waiting.is_outdated(cursor, partition.after(ms)), is_outdated);
+    }
+}
+
+#[test]
+fn a_listing_reads_parked_records_only_if_it_can_select_them() {
+    let mut partition = Partition::new();
+    for _ in 0..200 {
+        partition.publish(Event { key: Some(1), ..Event::default() });
+    }
+    delay(&mut partition, 10);
+    let first = partition.receive(A, 1).remove(0);
+    partition.settle(A, first, Some(10));
+
+    for (state, count) in
+        [(EntryState::Retrying, 1), (EntryState::Delayed, 1), (EntryState::Backlog, 0)]
+    {
+        let selection = Selection { offsets: Offset::ZERO..END, key: None, state: Some(state) };
+        let subject = partition.subject(A);
+        let mut listing =
+            partition.queues.listing(subject, partition.now, partition.log(), &selection).unwrap();
+        assert_eq!(partition.step(&mut listing, &partition.index, 50), Ok(()));
+        assert_eq!(listing.into_page().records.len(), count, "{state:?}");
+    }
+}
