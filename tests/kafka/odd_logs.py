@@ -1,6 +1,6 @@
 """Every client reads the same logs with missing offsets, from Quipu and from Apache Kafka.
 
-All clients run concurrently, each in its own group, and read only committed records.
+All clients run concurrently, each in its own group. Unless a test says otherwise, they read only committed records.
 """
 
 import json
@@ -40,6 +40,12 @@ QUIPU_LOGS = SHARED_LOGS | {
     # More empty batches than one small fetch reads.
     "erased-start": Log("x " * 80 + "a", "." * 80 + "a"),
 }
+# Here each letter of `offsets` is a delayed record, and each `.` is the withdrawal of the latest one.
+WITHDRAWN_LOGS = {
+    "withdrawn": Log("", "a.b..c"),
+    "withdrawn-end": Log("", "ab."),
+    "withdrawn-runs": Log("", "a" + "." * 20 + "b" + "." * 20),
+}
 
 # Patterns for the characters of `Log.offsets` that a client delivers. kafka-go filters nothing, so it delivers
 # markers, and from Apache Kafka also aborted records.
@@ -77,6 +83,10 @@ def all_clients() -> dict:
     }
 
 
+def java_and_kafka_go() -> dict:
+    return {"java-4": clients.java("4.3.0"), "kafka-go": clients.kafka_go()}
+
+
 def apache_kafka() -> SingleBroker:
     broker = SingleBroker()
     broker.settings |= {"log.cleaner.backoff.ms": 200, "group.initial.rebalance.delay.ms": 0}
@@ -94,6 +104,17 @@ def expected_records(log: Log, delivers: str) -> list[tuple]:
 def write(node: Fixture, logs: dict[str, Log]) -> None:
     writer = [*clients.confluent().runtime, clients.HERE / "python/write_odd_logs.py"]
     node.run(writer, json.dumps({topic: log._asdict() for topic, log in logs.items()}))
+
+
+def write_withdrawals(node: Node, topic: str, log: Log) -> None:
+    node.create_topic(topic, 1)
+    node.quipu("queue", "create", "q", f"--topic={topic}")
+    for key, withdrawals in re.findall(r"([a-z])(\.*)", log.offsets):
+        [ticket] = node.quipu("pub", topic, value_of(key), f"--key={key}", "--after=1h", "-o", "raw")
+        for _ in withdrawals:
+            node.quipu("queue", "cancel", ticket)
+    [partition] = node.query("topic", "describe", topic)["partitions"]
+    assert partition["high_watermark"] == len(log.offsets), f"each cancellation takes an offset: {partition}"
 
 
 def wait_for_removals(node: Fixture, logs: dict[str, Log]) -> None:
@@ -171,6 +192,31 @@ def every_client_reads_exactly_the_remaining_records(node: Node, programs: dict)
     until("Java's position at the end of each log", lambda: node.committed("java-4") == ends)
     assert_no_reader_spins(node)
     assert_readers_continue(node, readers, QUIPU_LOGS)
+
+
+def no_client_shows_a_withdrawal(node: Node, programs: dict) -> None:
+    for topic, log in WITHDRAWN_LOGS.items():
+        write_withdrawals(node, topic, log)
+    wait_for_removals(node, WITHDRAWN_LOGS)
+
+    readers = {}
+    for group, client, variables in [
+        ("java-uncommitted", "java-4", {}),
+        ("java-committed", "java-4", {"KAFKA_READ_COMMITTED": "1"}),
+        ("kafka-go-uncommitted", "kafka-go", {}),
+        ("kafka-go-committed", "kafka-go", {"KAFKA_READ_COMMITTED": "1"}),
+        ("kafka-go-small", "kafka-go", {"KAFKA_SMALL_FETCHES": "1"}),
+    ]:
+        process = programs[client].consume(node, group, list(WITHDRAWN_LOGS), **variables)
+        until(f"the first record of {group}", process.lines)
+        readers[group] = Reader(process, COMMITTED)
+    assert_exact_records(readers, WITHDRAWN_LOGS)
+
+    ends = sum(len(log.offsets) for log in WITHDRAWN_LOGS.values())
+    for group in ["java-uncommitted", "java-committed"]:
+        until(f"the position of {group} at the end of each log", lambda: node.committed(group) == ends)
+    assert_no_reader_spins(node)
+    assert_readers_continue(node, readers, WITHDRAWN_LOGS)
 
 
 def every_client_reads_the_same_records_from_apache_kafka(broker: SingleBroker, programs: dict) -> None:

@@ -122,6 +122,7 @@ SUITES = {
     "kafka-go": Suite(clients.kafka_go, COMMON),
     "sarama": Suite(clients.sarama, [*COMMON, scenarios.sarama_administers_topics_with_its_old_versions]),
     "odd-logs-quipu": Suite(odd_logs.all_clients, [odd_logs.every_client_reads_exactly_the_remaining_records], Node),
+    "odd-logs-withdrawals": Suite(odd_logs.java_and_kafka_go, [odd_logs.no_client_shows_a_withdrawal], Node),
     "odd-logs-apache": Suite(
         odd_logs.all_clients, [odd_logs.every_client_reads_the_same_records_from_apache_kafka], odd_logs.apache_kafka
     ),
@@ -194,7 +195,7 @@ ALIASES = {
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
     "quick": PARTS["quick"],
     "java": ["java-3", "java-4"],
-    "odd-logs": ["odd-logs-quipu", "odd-logs-apache"],
+    "odd-logs": ["odd-logs-quipu", "odd-logs-withdrawals", "odd-logs-apache"],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
     "transactions": list(TRANSACTIONS),
