@@ -145,9 +145,12 @@ pub(crate) const PARTS: &[Part] = &[
     },
     Part {
         name: "benchmark",
-        about: "a smoke test of the comparison with Kafka, NATS and RabbitMQ",
+        about: "smoke tests of the comparison with other brokers, and of waiting records",
         inputs: &["benches", "tests/kafka"],
-        steps: &[Step::Python(&python::BENCHMARK, &["--smoke"])],
+        steps: &[
+            Step::Python(&python::BENCHMARK, &["--smoke"]),
+            Step::Python(&python::WAITS, &["--smoke"]),
+        ],
     },
     Part {
         name: "packages",

@@ -30,6 +30,7 @@ pub(crate) const DEPLOY: PythonSuite = suite("deploy/tests/run.py", &[], package
 pub(crate) const ALERTS: PythonSuite = suite("deploy/prometheus/tests/run.py", &[], &[]);
 pub(crate) const KUBERNETES: PythonSuite = suite("deploy/tests/kubernetes/run.py", &[], &[]);
 pub(crate) const BENCHMARK: PythonSuite = suite("benches/versus.py", &[], &[]);
+pub(crate) const WAITS: PythonSuite = suite("benches/waits.py", &["--bin=queue_waits"], &[]);
 pub(crate) const LINKS: PythonSuite = suite("benches/links.py", &[], &[]);
 /// Tests that the other suites report what they cannot run.
 pub(crate) const OUTCOMES: PythonSuite = suite("tests/kafka/test_suite_outcome.py", &[], &[]);
