@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::NewTopic;
-use quipu_testkit::{metrics, read_all, replicas, until};
+use quipu_testkit::{Cluster, metrics, read_all, replicas, until};
 use serde_json::Value;
 
 use super::{TOPIC, WAIT, counts, data, publish, recover, said, started, started_with};
@@ -64,7 +64,9 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     );
     let group = client.admin().describe_group("desk").await?;
     ensure!(group.partitions.first().and_then(|it| it.committed) == Some(150), "{group:?}");
-    for begin in (200..500).step_by(20) {
+    publish(&client, 200..220).await?;
+    first_checkpoint(&cluster).await?;
+    for begin in (220..500).step_by(20) {
         publish(&client, begin..begin + 20).await?;
     }
     cluster.node(1).kill()?;
@@ -150,6 +152,19 @@ async fn three_nodes_whose_journals_are_all_damaged_continue_with_the_best_of_ea
     publish(&client, 300..320).await?;
     cluster.end();
     Ok(())
+}
+
+/// Waits for the first checkpoint of the topic's shard. It follows a start within seconds, whatever
+/// the interval, and could cover the entry that a test damages.
+pub(super) async fn first_checkpoint(cluster: &Cluster) -> Result<()> {
+    let topic = cluster.client().await?.admin().describe_topic(TOPIC).await?;
+    let shard = format!("shard=\"{}\"", topic.partitions[0].shard);
+    until("the first checkpoint", WAIT, async || {
+        let metric = "quipu_shard_checkpoint_seconds_count";
+        ensure!(metrics::sum(cluster, metric, &[&shard]).await? > 0.0);
+        Ok(())
+    })
+    .await
 }
 
 /// Flips a byte of an entry at about `part`/`of` of the way through the newest journal file.

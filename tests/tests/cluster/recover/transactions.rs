@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::{NewRecord, NewTopic};
 use quipu_testkit::{ClusterOptions, KafkaConnection, read_all, until};
 
-use super::damaged::{damage, look, lost};
+use super::damaged::{damage, first_checkpoint, look, lost};
 use super::{TOPIC, WAIT, data, have_all, recover, said};
 use crate::backup::transactions::{producer, send, with_kafka};
 
@@ -16,6 +16,7 @@ async fn the_report_counts_markers_and_no_event_of_a_transaction_is_saved() -> R
         with_kafka(ClusterOptions { nodes: 1, settings, ..<_>::default() }).await?;
     cluster.client().await?.admin().create_topic(NewTopic::new(TOPIC)).await?;
     let (mut producer, mut kafka) = producer(ports[0], "desk").await?;
+    first_checkpoint(&cluster).await?;
     for _ in 0..40 {
         send(&mut kafka, producer.add_partitions(&[(TOPIC, 0)])).await?;
         send(&mut kafka, producer.produce(TOPIC, 0, &["permit"])).await?;
