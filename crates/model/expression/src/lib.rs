@@ -1,4 +1,4 @@
-//! Conditions in the Common Expression Language (CEL) over JSON, for rules and flows.
+//! Expressions in the Common Expression Language (CEL) over JSON, for rules and flows.
 //!
 //! - It is the only crate that uses `cel`.
 //! - Must not know: events, clocks, the network.
@@ -15,25 +15,27 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 mod outline;
+mod result;
 
 use outline::Outline;
 
 const TEXT_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of ASCII punctuation marks in a condition. It bounds chains such as `1+1+1`,
+/// Maximum number of ASCII punctuation marks in an expression. It bounds chains such as `1+1+1`,
 /// which the parser does not limit, and whose tree could overflow the stack when it is dropped.
 const PUNCTUATION_MAX: usize = 1_000;
 const NODES_MAX: usize = 200;
-/// Maximum nesting depth of a condition. It bounds the stack, because the parser and the
+/// Maximum nesting depth of an expression. It bounds the stack, because the parser and the
 /// interpreter are recursive.
 const DEPTH_MAX: u16 = 16;
 const ITERATIONS_MAX: u64 = 1_000;
 /// Maximum total size of the fields that one evaluation reads. A field counts once for each mention
-/// in the condition, because each mention may copy it.
+/// in the expression, because each mention may copy it.
 const READ_BYTES_MAX: usize = 256 << 10;
 /// Maximum total size of the fields that the body of a loop reads from outside the loop. It is
 /// small, because they are read again in every iteration.
 const LOOP_READ_BYTES_MAX: usize = 4 << 10;
-/// The bytes that each JSON value counts toward the limits on reads, in addition to its content.
+const RESULT_BYTES_MAX: usize = 512 << 10;
+/// The bytes that each JSON value counts toward the limits on sizes, in addition to its content.
 const VALUE_BYTES: usize = 16;
 /// Maximum length of an error message from `cel`, in characters. Its messages quote whole values.
 const REASON_CHARS_MAX: usize = 200;
@@ -44,21 +46,24 @@ static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
     Arc::new(env)
 });
 
-/// Why a condition is not accepted, or is neither true nor false.
+/// Why an expression is not accepted, or has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConditionError {
-    #[error("invalid condition: {0}")]
+pub enum ExpressionError {
+    #[error("invalid expression: {0}")]
     Invalid(String),
-    #[error("the condition exceeds the limit of {limit} {unit}: simplify it")]
+    #[error("the expression exceeds the limit of {limit} {unit}: simplify it")]
     TooLarge { limit: usize, unit: &'static str },
-    #[error("the condition cannot be evaluated: {0}")]
+    #[error("the expression cannot be evaluated: {0}")]
     Failed(String),
 }
 
-/// A parsed condition. Cheap to clone. It is serialized as its text.
+/// A parsed expression. Cheap to clone. It is serialized as its text.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Condition(Arc<Parsed>);
+pub struct Expression(Arc<Parsed>);
+
+/// An expression that must be true or false.
+pub type Condition = Expression;
 
 #[derive(Debug)]
 struct Parsed {
@@ -67,10 +72,10 @@ struct Parsed {
     outline: Outline,
 }
 
-impl Condition {
+impl Expression {
     /// # Errors
     /// If the text is not CEL, exceeds a limit, or calls an unknown function.
-    pub fn parse(text: &str) -> Result<Self, ConditionError> {
+    pub fn parse(text: &str) -> Result<Self, ExpressionError> {
         check_limit(text.len(), TEXT_BYTES_MAX, "bytes")?;
         let marks = text.bytes().filter(u8::is_ascii_punctuation).count();
         check_limit(marks, PUNCTUATION_MAX, "punctuation marks")?;
@@ -83,7 +88,7 @@ impl Condition {
                 format!("at character {column}: {}", error.msg)
             })
         })
-        .map_err(ConditionError::Invalid)?;
+        .map_err(ExpressionError::Invalid)?;
 
         let outline = Outline::of(&tree)?;
         Ok(Self(Arc::new(Parsed { text: text.to_owned(), tree, outline })))
@@ -97,8 +102,8 @@ impl Condition {
     /// Finds misspelled names. An allowed name is a variable, or a field such as `event.data`.
     ///
     /// # Errors
-    /// If the condition reads anything else.
-    pub fn check_variables(&self, allowed: &[&str]) -> Result<(), ConditionError> {
+    /// If the expression reads anything else.
+    pub fn check_variables(&self, allowed: &[&str]) -> Result<(), ExpressionError> {
         for read in &self.0.outline.reads {
             // The shorter of the two paths must be a prefix of the other.
             let is_allowed =
@@ -106,15 +111,35 @@ impl Condition {
             if !is_allowed {
                 let name = read.path.join(".");
                 let allowed = allowed.join(", ");
-                return Err(ConditionError::Invalid(format!("{name} is unknown: use {allowed}")));
+                return Err(ExpressionError::Invalid(format!("{name} is unknown: use {allowed}")));
             }
         }
         Ok(())
     }
 
+    /// Returns whether a condition holds.
+    ///
     /// # Errors
     /// If a field is missing, has an unsuitable type or is too large, or the result is no boolean.
-    pub fn evaluate(&self, variables: &[(&str, &Value)]) -> Result<bool, ConditionError> {
+    pub fn evaluate(&self, variables: &[(&str, &Value)]) -> Result<bool, ExpressionError> {
+        let result = self.resolve(variables)?;
+        if let cel::Value::Bool(holds) = result {
+            return Ok(holds);
+        }
+        let reason = format!("its result has the type {}, not bool", result.type_of());
+        Err(ExpressionError::Failed(reason))
+    }
+
+    /// Returns the result as JSON. The keys of its objects are sorted.
+    ///
+    /// # Errors
+    /// If a field is missing or has an unsuitable type, if a field or the result is too large, or
+    /// if JSON cannot express the result.
+    pub fn value(&self, variables: &[(&str, &Value)]) -> Result<Value, ExpressionError> {
+        result::to_json(&self.resolve(variables)?, &mut 0)
+    }
+
+    fn resolve(&self, variables: &[(&str, &Value)]) -> Result<cel::Value, ExpressionError> {
         let mut read_bytes = 0;
         let mut loop_bytes = 0;
         let mut context = Context::with_env(Arc::clone(&ENV));
@@ -136,44 +161,47 @@ impl Condition {
         }
 
         catch_panic(|| match context.resolve(&self.0.tree) {
-            Ok(cel::Value::Bool(result)) => Ok(result),
-            Ok(other) => Err(format!("its result has the type {}, not bool", other.type_of())),
+            Ok(result) => Ok(result),
             Err(ExecutionError::NoSuchKey(key)) => {
                 Err(format!("there is no field {key:?}: test an optional field with has() first"))
             }
             Err(error) => Err(error.to_string()),
         })
-        .map_err(ConditionError::Failed)
+        .map_err(ExpressionError::Failed)
     }
 }
 
-impl TryFrom<String> for Condition {
-    type Error = ConditionError;
+impl TryFrom<String> for Expression {
+    type Error = ExpressionError;
 
-    fn try_from(text: String) -> Result<Self, ConditionError> {
+    fn try_from(text: String) -> Result<Self, ExpressionError> {
         Self::parse(&text)
     }
 }
 
-impl Serialize for Condition {
+impl Serialize for Expression {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())
     }
 }
 
-impl PartialEq for Condition {
+impl PartialEq for Expression {
     fn eq(&self, other: &Self) -> bool {
         self.as_str() == other.as_str()
     }
 }
 
-impl Eq for Condition {}
+impl Eq for Expression {}
 
-const fn check_limit(count: usize, limit: usize, unit: &'static str) -> Result<(), ConditionError> {
-    if count > limit { Err(ConditionError::TooLarge { limit, unit }) } else { Ok(()) }
+const fn check_limit(
+    count: usize,
+    limit: usize,
+    unit: &'static str,
+) -> Result<(), ExpressionError> {
+    if count > limit { Err(ExpressionError::TooLarge { limit, unit }) } else { Ok(()) }
 }
 
-/// Calls `cel`, so that a panic in it fails only this condition.
+/// Calls `cel`, so that a panic in it fails only this expression.
 fn catch_panic<T>(call: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call))
         .unwrap_or_else(|_| Err("the CEL library failed on it: write it differently".to_owned()))
@@ -200,7 +228,7 @@ fn select(value: &Value, paths: &[&[String]]) -> cel::Value {
 
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => convert(value),
-        // The condition selects a field, which strings and lists do not have. So only the type
+        // The expression selects a field, which strings and lists do not have. So only the type
         // matters, and an empty value saves the copy.
         Value::String(_) => "".into(),
         Value::Array(_) => Vec::<cel::Value>::new().into(),
@@ -248,18 +276,18 @@ mod tests {
 
     use super::*;
 
-    fn result(text: &str) -> Result<bool, ConditionError> {
-        let condition = Condition::parse(text)?;
-        condition.check_variables(&["it"])?;
+    fn result(text: &str) -> Result<bool, ExpressionError> {
+        let expression = Expression::parse(text)?;
+        expression.check_variables(&["it"])?;
         let it = json!({
             "n": 3, "price": 2.5, "name": "ana", "none": null, "a-b": {"c": [{"d": 1}, {"d": 5}]},
             "many": vec![0; 1_001], "large": "x".repeat(READ_BYTES_MAX),
         });
-        condition.evaluate(&[("it", &it)])
+        expression.evaluate(&[("it", &it)])
     }
 
     #[test]
-    fn conditions_read_json() {
+    fn expressions_read_json() {
         for text in [
             "it.n + 1 == 4 && it.n == 3.0 && it.price > 2 && it.n > 2.5",
             "it.name.startsWith('a') && it.name in ['ana', 'bo'] && size(it.name) == 3",
@@ -274,9 +302,32 @@ mod tests {
     }
 
     #[test]
+    fn a_value_is_json_with_sorted_keys_or_an_error() {
+        let it = json!({"id": 7, "lines": [{"sku": "a"}], "large": ["x".repeat(200 << 10)]});
+        let value = |text| Expression::parse(text).unwrap().value(&[("it", &it)]);
+
+        for (text, expected) in [
+            ("'order-' + string(it.id)", r#""order-7""#),
+            ("it.lines.map(line, line.sku)", r#"["a"]"#),
+            ("{'c': null, 'b': 2.5, 'a': it.lines}", r#"{"a":[{"sku":"a"}],"b":2.5,"c":null}"#),
+        ] {
+            assert_eq!(value(text).unwrap().to_string(), expected);
+        }
+        for (text, cause) in [
+            ("{1: 2}", "no string"),
+            ("[b'a']", "JSON cannot express"),
+            ("1.0 / 0.0", "not finite"),
+            ("it.large.map(x, [x, x, x])", "bytes in its result"),
+        ] {
+            let error = value(text).expect_err(text).to_string();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
     fn each_error_names_its_cause() {
         for (text, cause) in [
-            ("", "invalid condition"),
+            ("", "invalid expression"),
             ("it.n = 3", "at character 6"),
             ("ti.n == 3", "ti.n is unknown"),
             ("it.name.matches('a')", "function matches"),
@@ -310,7 +361,7 @@ mod tests {
                     [usize::from(DEPTH_MAX) - 1, PUNCTUATION_MAX / 3, PUNCTUATION_MAX, most]
                 {
                     let text = format!("{}1{}", before.repeat(depth), after.repeat(depth));
-                    let outcome = Condition::parse(&text).and_then(|it| it.evaluate(&[]));
+                    let outcome = Expression::parse(&text).and_then(|it| it.evaluate(&[]));
                     assert!(!format!("{outcome:?}").contains("library failed"), "{text}");
                 }
             }

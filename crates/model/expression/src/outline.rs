@@ -1,9 +1,9 @@
-//! Checks the tree of a condition, and finds the fields that it reads.
+//! Checks the tree of an expression, and finds the fields that it reads.
 
 use cel::IdedExpr;
 use cel::common::ast::{EntryExpr, Expr, LiteralValue, operators};
 
-use crate::{ConditionError, DEPTH_MAX, ENV, NODES_MAX, check_limit};
+use crate::{DEPTH_MAX, ENV, ExpressionError, NODES_MAX, check_limit};
 
 /// The names that `type(x)` is compared with.
 const TYPES: [&str; 9] =
@@ -25,7 +25,7 @@ pub(crate) struct Read {
 }
 
 impl Outline {
-    pub(crate) fn of(tree: &IdedExpr) -> Result<Self, ConditionError> {
+    pub(crate) fn of(tree: &IdedExpr) -> Result<Self, ExpressionError> {
         let mut outline = Self::default();
         outline.visit(tree, 1, &[], Vec::new())?;
         Ok(outline)
@@ -39,12 +39,12 @@ impl Outline {
         depth: usize,
         locals: &[&str],
         mut path: Vec<String>,
-    ) -> Result<(), ConditionError> {
+    ) -> Result<(), ExpressionError> {
         self.node_count += 1;
         check_limit(self.node_count, NODES_MAX, "terms and operators")?;
         check_limit(depth, DEPTH_MAX.into(), "levels of nesting")?;
 
-        let invalid = |reason: &str| Err(ConditionError::Invalid(reason.to_owned()));
+        let invalid = |reason: &str| Err(ExpressionError::Invalid(reason.to_owned()));
         let mut children = Vec::new();
         match &node.expr {
             Expr::Literal(_) => {}

@@ -40,7 +40,7 @@ fn an_invalid_file_is_reported_with_its_line() {
         ("{when: A*, then: [B]}", "pattern"),
         ("{id: one, when: A, then: [B]}", "also has the id"),
         ("{when: A, then: [B], if: event.amount > 1}", "event.amount is unknown"),
-        ("{when: A, then: [B], if: 1 +}", "invalid condition"),
+        ("{when: A, then: [B], if: 1 +}", "invalid expression"),
         ("{when: A, then: [B], if: }", "`if` is empty"),
         ("{when: A, then: [B], if: ! has(event.data.a)}", "quotes"),
     ] {
