@@ -189,6 +189,10 @@ pub const STREAM_NAME_BYTES_MAX: usize = 200;
 pub const STREAM_CALL_EVENTS_MAX: usize = 1_000;
 /// Maximum size of the events of one read of a stream. A larger event is returned alone.
 pub const STREAM_READ_BYTES_MAX: usize = 4 << 20;
+/// Maximum length of the text of a stream's label. It is part of a row of the index.
+pub const LABEL_TEXT_BYTES_MAX: usize = 200;
+/// How long after its label's time an open stream is overdue. It outlasts a restart of its writers.
+pub const STREAM_OVERDUE_MS: i64 = 300_000;
 /// Maximum length of the id of an event.
 pub const EVENT_ID_BYTES_MAX: usize = 512;
 

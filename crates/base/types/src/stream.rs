@@ -1,6 +1,7 @@
 //! Streams: the records of one key in a store. The leader and the test broker both check and decide
 //! a write with [`Write`].
 
+mod label;
 #[cfg(test)]
 mod tests;
 
@@ -13,11 +14,12 @@ use bytes::Bytes;
 
 use crate::dead_letters::REDRIVE_COUNT;
 use crate::limits::{
-    BATCH_BYTES_MAX_DEFAULT, EVENT_ID_BYTES_MAX, STREAM_CALL_EVENTS_MAX, STREAM_NAME_BYTES_MAX,
-    STREAM_READ_BYTES_MAX,
+    BATCH_BYTES_MAX_DEFAULT, EVENT_ID_BYTES_MAX, LABEL_TEXT_BYTES_MAX, STREAM_CALL_EVENTS_MAX,
+    STREAM_NAME_BYTES_MAX, STREAM_READ_BYTES_MAX,
 };
 use crate::record::{BatchBuilder, PushError, Record, RecordHeader, ValidatedBatch};
 use crate::{Offset, OperationError, TimestampMs, partition_for_key};
+pub use label::{LABEL_HEADER, Label, Phase};
 
 /// The header with the event's revision, in decimal. Only the leader writes it.
 pub const REVISION_HEADER: &str = "quipu-revision";
@@ -195,6 +197,7 @@ impl Write {
     ) -> Result<Self, StreamError> {
         check_name(&stream)?;
         check_count(events.len())?;
+        label::of_append(&events)?;
 
         let mut ids = Vec::new();
         let mut seen_ids = BTreeSet::new();
@@ -399,6 +402,12 @@ pub enum StreamError {
     #[error("the event at index {index} has the header {header}, which is reserved: remove it")]
     #[op(InvalidAppend, index, header)]
     ReservedHeader { index: usize, header: &'static str },
+    #[error(
+        "the label is invalid, because {reason}: give the last event one header {LABEL_HEADER} with \
+         `PHASE DUE TEXT`, and up to {LABEL_TEXT_BYTES_MAX} bytes of text"
+    )]
+    #[op(InvalidAppend, reason, limit = LABEL_TEXT_BYTES_MAX)]
+    Label { reason: &'static str },
     #[error(
         "stream {stream:?} has the id {id:?} at revision {revision} from a different write: repeat \
          a write unchanged, or use new ids"

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_proto::{Rpc, v1};
 use quipu_types::limits::BATCH_BYTES_MAX;
-pub use quipu_types::stream::Expected;
+pub use quipu_types::stream::{Expected, LABEL_HEADER, Label, Phase};
 use quipu_types::stream::{ID_HEADER, StreamError, check_count, check_name};
 use quipu_types::{Effect, ErrorCode, TimestampMs, partition_for_key};
 use uuid::Uuid;

@@ -33,6 +33,30 @@ fn each_event_needs_one_id_of_its_own_and_no_reserved_header() {
 }
 
 #[test]
+fn only_the_last_event_may_have_a_label_and_it_must_be_well_formed() {
+    let labelled = |label: &[u8]| event(&[(ID_HEADER, b"1"), (LABEL_HEADER, label)]);
+    let longest = format!("stuck - {}", "x".repeat(200));
+    for text in ["closed -", "open 17 RUNNING step=ship", longest.as_str()] {
+        assert_eq!(Label::of(&labelled(text.as_bytes())).expect("valid").to_string(), text);
+    }
+
+    let too_long = format!("{longest}x");
+    let malformed: [&[u8]; 6] =
+        [b"", b"done -", b"open soon", b"open - \xFF", b"open - a\nb", too_long.as_bytes()];
+    let mut appends = Vec::from(malformed.map(|label| vec![labelled(label)]));
+    appends.push(vec![labelled(b"open"), event(&[(ID_HEADER, b"2")])]);
+    appends.push(vec![event(&[
+        (ID_HEADER, b"1"),
+        (LABEL_HEADER, b"open"),
+        (LABEL_HEADER, b"open"),
+    ])]);
+    for events in appends {
+        let error = Write::append("s".into(), Expected::Any, events).expect_err("invalid");
+        assert!(matches!(error, StreamError::Label { .. }), "{error}");
+    }
+}
+
+#[test]
 fn appends_and_deletions_are_not_duplicates_of_each_other() {
     let append = append(1, 1, 1).expect("valid");
     let delete = Write::delete("s".into(), Expected::Any, "0".into()).expect("valid");
