@@ -748,6 +748,7 @@ components:
         value: { $ref: "#/components/schemas/Bytes" }
         headers: { $ref: "#/components/schemas/Headers" }
         revision: { type: integer, format: int64, description: The position of an event in its stream. }
+        author: { type: string, description: The verified principal that appended an event to its stream. }
         envelope: { type: object, description: The CloudEvents attributes of a typed event. }
         decoded: { description: "The value as JSON, if it is encoded with a schema." }
         schema_id: { type: integer }

@@ -116,6 +116,7 @@ async fn nothing_is_imported_from_a_file_that_does_not_fit_the_topic() -> Result
         ("", text.replace("no key", &"x".repeat(1 << 20)), "raise its max-batch-bytes"),
         ("", text.replace("1970-", "2970-"), "raise its timestamp-ahead-max"),
         ("--config retention-time=7d", text.clone(), "--ignore-retention"),
+        ("--config streams=on", text.clone(), "is a store"),
         ("--config cleanup-policy=compact", text, "has no key"),
     ];
     for (number, (settings, content, expected)) in cases.into_iter().enumerate() {

@@ -29,6 +29,28 @@ pub(super) async fn a_store_checks_revisions_and_drops_repeated_requests(
     curl.get(path).await?.json(410).map(drop)
 }
 
+pub(super) async fn a_forged_header_is_never_an_author(plain: &Plain) -> Result<()> {
+    let curl = plain.at(1);
+    let stream = "/v1/topics/deeds/streams/a";
+    curl.post(
+        &format!("{stream}?create=true"),
+        r#"{"expected":0,"events":[{"value":1,"author":"judge"}]}"#,
+    )
+    .await?
+    .json(200)?;
+    let forged = json!({"value": 2, "headers": {"quipu-author": "judge"}});
+    curl.post(stream, &json!({"expected": 1, "events": [&forged]}).to_string()).await?.json(400)?;
+    let page = curl.get(stream).await?.json(200)?;
+    ensure!(page["head"] == 1 && page["events"][0]["author"] == "anonymous", "{page}");
+
+    plain.topic("rumours", 1, []).await?;
+    curl.post("/v1/topics/rumours/records", &forged.to_string()).await?.json(200)?;
+    let page = curl.get("/v1/topics/rumours/records").await?.json(200)?;
+    let record = &page["records"][0];
+    ensure!(record["headers"][0][1] == "judge" && record["author"].is_null(), "{page}");
+    Ok(())
+}
+
 pub(super) async fn any_node_stores_the_result_of_a_task_once(plain: &Plain) -> Result<()> {
     let definition = "{flow: trip, steps: [{id: nap, sleep: 1ms}, {id: hotel, action: book}]}";
     plain.at(1).send("PUT", "/v1/flows/trip", definition).await?.json(201)?;

@@ -7,6 +7,7 @@ use quipu_client::Policy;
 use quipu_kafka_wire::KafkaError;
 use quipu_proto::v1;
 use quipu_types::TimestampMs;
+use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::record::{BatchBuilder, Codec, Record, RecordHeader};
 
 use super::Site;
@@ -25,6 +26,7 @@ async fn stream_calls_are_checked_recorded_and_charged() -> Result<()> {
         an_invalid_call_stores_nothing
         an_append_needs_the_approval_and_the_schema_of_its_topic
         only_redriven_records_are_produced_and_they_belong_to_no_stream
+        an_event_has_its_first_writer_as_its_author
         appends_reads_and_deletions_are_recorded
         a_large_event_is_read_alone_and_charged_in_both_directions
     }
@@ -82,6 +84,7 @@ async fn an_invalid_call_stores_nothing(site: &Site) -> Result<()> {
         (append(&stream, &["1", ""]), "INVALID_APPEND"),
         (append(&stream, &["1", "1"]), "INVALID_APPEND"),
         (with_headers("quipu-deleted", 1), "INVALID_APPEND"),
+        (with_headers("quipu-author", 1), "INVALID_APPEND"),
         (with_headers("many", 65_535), "RECORD_TOO_LARGE"),
         (sized(&stream, "1", 1 << 20), "RECORD_TOO_LARGE"),
         (sized(&stream, "1", 9 << 20), "RECORD_TOO_LARGE"),
@@ -110,14 +113,17 @@ async fn only_redriven_records_are_produced_and_they_belong_to_no_stream(
     let (user, stream) = store(site, "mail", &[]).await?;
     refused(user.call(requests::produce(&[&stream.topic_id])).await, "STREAMS_ONLY")?;
     let mut port = log_in(site, "mail", &site.token("mail").await?).await?;
+    let copy = ["ce_id", REDRIVE_COUNT];
     for codec in [Codec::None, Codec::Lz4] {
-        for (last, expected) in
-            [("other", KafkaError::PolicyViolation), ("quipu-redrive-count", KafkaError::None)]
-        {
+        for (last, expected) in [
+            (["ce_id", "other"], KafkaError::PolicyViolation),
+            ([REDRIVE_COUNT, "quipu-revision"], KafkaError::PolicyViolation),
+            ([REDRIVE_COUNT, "quipu-author"], KafkaError::PolicyViolation),
+            (copy, KafkaError::None),
+        ] {
             let mut builder = BatchBuilder::new(TimestampMs::new(0));
-            for name in ["quipu-redrive-count", last] {
-                let headers = ["ce_id", "quipu-revision", name]
-                    .map(|it| RecordHeader::new(it, Some("1".into())));
+            for names in [copy, last] {
+                let headers = names.map(|it| RecordHeader::new(it, Some("1".into())));
                 let (key, value) = (Some(stream.name.clone().into()), Some(vec![7; 500].into()));
                 builder.push(&Record {
                     key,
@@ -129,11 +135,24 @@ async fn only_redriven_records_are_produced_and_they_belong_to_no_stream(
             let batch = quipu_compression::finish(builder, codec)?.bytes().to_vec();
             let result =
                 kafka::produce(&mut port, kafka::produce_request("mail", Some(batch))).await?;
-            ensure!(result.error_code == expected, "{codec}, {last}: {result:?}");
+            ensure!(result.error_code == expected, "{codec}, {last:?}: {result:?}");
         }
     }
     let first = user.call(append(&stream, &["1"])).await?;
     ensure!((first.first_revision, first.offset) == (1, 4), "{first:?}");
+    Ok(())
+}
+
+async fn an_event_has_its_first_writer_as_its_author(site: &Site) -> Result<()> {
+    let (user, stream) = store(site, "notes", &[]).await?;
+    let replica = site.user("replica", &["publish:notes"], &[]).await?;
+    user.call(append(&stream, &["1"])).await?;
+    ensure!(replica.call(append(&stream, &["1"])).await?.is_duplicate);
+    replica.call(append(&stream, &["2"])).await?;
+
+    let page = site.client.streams().read_all("notes", &stream.name, 1).await?;
+    let authors = Vec::from_iter(page.events.iter().map(|event| event.author()));
+    ensure!(authors == [Some("notes"), Some("replica")], "{authors:?}");
     Ok(())
 }
 

@@ -377,6 +377,7 @@ mod tests {
             key: Some(vec![0xff, 0xfe].into()),
             value: Some(value.into()),
             headers: vec![quipu_client::RecordHeader::new("a\u{9b}", None)],
+            is_in_store: false,
         };
         let printed = |format| {
             let mut out = Vec::new();

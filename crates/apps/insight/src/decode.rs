@@ -221,6 +221,7 @@ mod tests {
             key: None,
             value,
             headers,
+            is_in_store: false,
         }
     }
 

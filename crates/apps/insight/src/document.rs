@@ -30,6 +30,8 @@ pub struct Document<'r> {
     offset: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    author: Option<&'r str>,
     timestamp: String,
     key: Option<Content<'r>>,
     value: Option<Content<'r>>,
@@ -63,6 +65,7 @@ impl<'r> Document<'r> {
             partition: record.partition,
             offset: Some(record.offset),
             revision: record.revision(),
+            author: record.author(),
             timestamp: time(record.timestamp),
             key: record.key.as_deref().map(Content::plain),
             value: record.value.as_deref().map(Content::of),

@@ -295,6 +295,7 @@ mod tests {
             key: Some("007".into()),
             value: Some(value.to_owned().into()),
             headers: vec![RecordHeader::new("ce_type", Some("FeeUpdated".into()))],
+            is_in_store: false,
         };
         Filter::parse(&[term.to_owned()])
             .unwrap()

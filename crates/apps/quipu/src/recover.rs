@@ -109,6 +109,7 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts
                 key: record.key,
                 value: record.value,
                 headers: record.headers,
+                is_in_store: false,
             };
             serde_json::to_writer(&mut out, &Document::unplaced(&record))?;
             out.write_all(b"\n")?;

@@ -268,6 +268,7 @@ mod tests {
             key: Some(key.into()),
             value: Some("{}".into()),
             headers: headers.map(|(name, it)| RecordHeader::new(name, Some(it.into()))).into(),
+            is_in_store: false,
         })
     }
 

@@ -25,14 +25,21 @@ pub use label::{LABEL_HEADER, Label, Phase};
 pub const REVISION_HEADER: &str = "quipu-revision";
 /// The header that marks the final record of a deleted stream. Only the leader writes it.
 pub const DELETED_HEADER: &str = "quipu-deleted";
+/// The header with the principal that wrote the event. Only the leader writes it.
+pub const AUTHOR_HEADER: &str = "quipu-author";
 /// The header with the event's id.
 pub const ID_HEADER: &str = "ce_id";
 /// The headers that a new event must not have.
-pub const RESERVED_HEADERS: [&str; 3] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_COUNT];
+pub const RESERVED_HEADERS: [&str; 4] =
+    [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REDRIVE_COUNT];
+/// The headers that are true only of a stream's own event, and that a copy must not have.
+pub const STORE_HEADERS: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, LABEL_HEADER];
 /// The topic setting that is `on` for a store.
 pub const SETTING: &str = "streams";
 /// The number of partitions of a store, unless its creator or a policy chooses one.
 pub const PARTITIONS_DEFAULT: u32 = 12;
+/// The principal of a caller without a login.
+pub const ANONYMOUS: &str = "anonymous";
 
 /// The condition of a write. As text it is `any`, `no-stream`, `exists` or a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -152,6 +159,14 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Whether a record is a redriven copy that cannot be mistaken for an event of a stream. A store
+/// accepts no other record from a producer.
+#[must_use]
+pub fn is_valid_copy(record: &Record) -> bool {
+    record.header(REDRIVE_COUNT).is_some()
+        && !record.headers.iter().any(|header| STORE_HEADERS.contains(&header.key()))
+}
+
 /// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Appended {
@@ -183,6 +198,7 @@ pub struct Write {
     /// headers can take thirty times as much memory.
     events: ValidatedBatch,
     is_deletion: bool,
+    author: Bytes,
 }
 
 impl Write {
@@ -213,7 +229,9 @@ impl Write {
             ids.push(id.to_owned());
             builder.push(&Record { timestamp: TimestampMs::default(), key: None, ..event })?;
         }
-        Ok(Self { stream, expected, ids, events: builder.finish_plain(), is_deletion: false })
+
+        let events = builder.finish_plain();
+        Ok(Self { stream, expected, ids, events, is_deletion: false, author: ANONYMOUS.into() })
     }
 
     /// Checks a deletion, whose final record gets the id `id`.
@@ -224,6 +242,12 @@ impl Write {
         let headers = vec![RecordHeader::new(ID_HEADER, Some(id.into()))];
         let write = Self::append(stream, expected, vec![Record { headers, ..Record::default() }])?;
         Ok(Self { is_deletion: true, ..write })
+    }
+
+    /// Sets the author, which is otherwise [`ANONYMOUS`].
+    #[must_use]
+    pub fn by(self, author: &str) -> Self {
+        Self { author: author.to_owned().into(), ..self }
     }
 
     /// The name of the stream.
@@ -316,6 +340,7 @@ impl Write {
             let (_, event) = event.expect("the builder has encoded it");
             let mut record = Record { timestamp: now, key: key.clone(), ..event };
             record.headers.push(header(REVISION_HEADER, revision.to_string()));
+            record.headers.push(RecordHeader::new(AUTHOR_HEADER, Some(self.author.clone())));
             if self.is_deletion {
                 record.headers.push(header(DELETED_HEADER, "true".into()));
             }

@@ -50,6 +50,8 @@ pub struct Received {
     /// The locked records, in offset order.
     pub records: Vec<(Delivery, Record)>,
     pub settings: QueueSettings,
+    /// Whether the topic is a store.
+    pub is_store: bool,
     /// More records are ready, or are being admitted.
     pub has_more: bool,
     /// The size of the records.
@@ -146,7 +148,8 @@ impl Queues {
         let bytes = records.iter().map(|(_, record)| quipu_delivery::size(record) as usize).sum();
         self.node.metrics.topic(&led.topic.borrow()).count_fetched(bytes);
         let has_more = led.has_ready(queue.id) || led.is_admitting(queue.id, led.end());
-        Ok(Received { records, settings: queue.settings.clone(), has_more, bytes })
+        let is_store = led.topic.borrow().config.is_store;
+        Ok(Received { records, settings: queue.settings.clone(), is_store, has_more, bytes })
     }
 
     /// Drops the cached batches, which may have records that were erased since.

@@ -4,12 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use quipu_types::NodeId;
+use quipu_types::stream::ANONYMOUS;
 use serde::{Deserialize, Serialize};
 
 use crate::InvalidAccess;
 
 const BYTES_MAX: usize = 255;
-const ANONYMOUS: &str = "anonymous";
 const NODE_PREFIX: &str = "node/";
 /// The name of every node whose certificate is shared by all nodes.
 const ANY_NODE: &str = "node/any";

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quipu_types::TimestampMs;
 use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::record::RecordHeader;
-use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
+use quipu_types::stream::{AUTHOR_HEADER, DELETED_HEADER, REVISION_HEADER};
 
 use crate::convert::{IntoName, IntoPayload};
 
@@ -130,6 +130,8 @@ pub struct Record {
     pub value: Option<Bytes>,
     /// The headers, in order. Keys may repeat.
     pub headers: Vec<RecordHeader>,
+    /// Whether the topic is a store. In other topics, a publisher can set any header.
+    pub is_in_store: bool,
 }
 
 impl Record {
@@ -148,7 +150,18 @@ impl Record {
     /// The event's number in its stream, from 1, if it was appended to a store.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
-        self.header_text(REVISION_HEADER)?.parse().ok()
+        self.store_header(REVISION_HEADER)?.parse().ok()
+    }
+
+    /// The principal that appended the event to a store, as verified by the cluster.
+    #[must_use]
+    pub fn author(&self) -> Option<&str> {
+        self.store_header(AUTHOR_HEADER)
+    }
+
+    /// A header that only the leader writes in a store, and that proves nothing elsewhere.
+    fn store_header(&self, key: &str) -> Option<&str> {
+        if self.is_in_store { self.header_text(key) } else { None }
     }
 
     /// Whether a record of a store is an event of its stream, and neither a redriven copy nor the
@@ -220,7 +233,16 @@ mod tests {
         let NewRecord { topic, key, value, headers, .. } =
             NewRecord::new("fees", "").header("id", "T-1").null_header("null").header("b", b"\xff");
         let timestamp = TimestampMs::new(0);
-        let record = Record { topic, partition: 0, offset: 0, timestamp, key, value, headers };
+        let record = Record {
+            topic,
+            partition: 0,
+            offset: 0,
+            timestamp,
+            key,
+            value,
+            headers,
+            is_in_store: false,
+        };
         assert_eq!(record.header("null"), Some(None));
         let texts = ["id", "null", "b", "missing"].map(|key| record.header_text(key));
         assert_eq!(texts, [Some("T-1"), None, None, None]);

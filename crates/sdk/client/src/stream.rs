@@ -203,6 +203,7 @@ impl Streams {
             key: Some(key.clone()),
             value: event.value,
             headers: event.headers.into_iter().map(Into::into).collect(),
+            is_in_store: true,
         });
         let now = TimestampMs::new(response.now_ms);
         Ok(Page { events: events.collect(), head: response.head, now })

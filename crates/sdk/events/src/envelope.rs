@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_client::schemas::schema_uri;
 use quipu_client::{Record, RecordHeader, TimestampMs, TraceContext};
-use quipu_types::stream::{DELETED_HEADER, REVISION_HEADER};
+use quipu_types::stream::DELETED_HEADER;
 
 use crate::error::{DecodeError, EnvelopeError, QUOTED_CHARS_MAX, shorten};
 use crate::event::Event;
@@ -68,6 +68,8 @@ pub struct Meta {
     pub key: Option<Bytes>,
     /// All headers of the record, in order.
     pub headers: Vec<RecordHeader>,
+    revision: Option<u64>,
+    author: Option<Box<str>>,
 }
 
 /// An event of any type, whose data is not parsed yet.
@@ -81,8 +83,13 @@ impl Meta {
     /// The event's number in its stream, from 1, if it was appended to a store.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
-        let header = self.headers.iter().find(|header| header.key() == REVISION_HEADER)?;
-        str::from_utf8(header.value()?).ok()?.parse().ok()
+        self.revision
+    }
+
+    /// The principal that appended the event to a store. Unlike [`Self::user`], it is verified.
+    #[must_use]
+    pub fn author(&self) -> Option<&str> {
+        self.author.as_deref()
     }
 
     /// The context for handling this event. Events that are published in its
@@ -122,6 +129,8 @@ impl Meta {
             offset: record.offset,
             key: record.key.clone(),
             headers: record.headers.clone(),
+            revision: record.revision(),
+            author: record.author().map(Box::from),
             id,
         })
     }

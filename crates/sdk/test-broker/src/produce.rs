@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt};
 use quipu_client::framework::wall;
 use quipu_proto::v1;
 use quipu_types::record::{InvalidBatch, TimestampType, ValidatedBatch};
-use quipu_types::stream::StreamError;
+use quipu_types::stream::{StreamError, is_valid_copy};
 use quipu_types::{ErrorCode, OperationError, TimestampMs, dead_letters, limits};
 use tonic::{Status, Streaming};
 
@@ -155,9 +155,8 @@ pub(crate) fn invalid_delays(
 }
 
 fn is_redriven(batch: &ValidatedBatch) -> bool {
-    quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX).is_ok_and(|records| {
-        records.flatten().all(|(_, it)| it.header(dead_letters::REDRIVE_COUNT).is_some())
-    })
+    quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX)
+        .is_ok_and(|records| records.flatten().all(|(_, it)| is_valid_copy(&it)))
 }
 
 fn invalid(error: InvalidBatch) -> Refusal {

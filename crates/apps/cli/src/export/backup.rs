@@ -41,6 +41,7 @@ pub(super) async fn export(
     let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
 
     let name = Arc::<str>::from(topic.name.as_str());
+    let is_in_store = topic.config.get(quipu_types::stream::SETTING).is_some_and(|it| it == "on");
     let now = framework::wall();
     let mut writer = Writer::start(out, &name, u32::try_from(topic.partitions.len())?)?;
     let windows =
@@ -70,8 +71,16 @@ pub(super) async fn export(
                 let offset = offset.get();
                 let is_exported = window.advance(offset, timestamp);
                 if is_exported {
-                    let record =
-                        Record { topic, partition, offset, timestamp, key, value, headers };
+                    let record = Record {
+                        topic,
+                        partition,
+                        offset,
+                        timestamp,
+                        key,
+                        value,
+                        headers,
+                        is_in_store,
+                    };
                     writer.write_record(&record, async |key| schema(&manifest, key)).await?;
                 }
             }

@@ -18,6 +18,7 @@ fn event(offset: u32, id: &str, cause: Option<&str>) -> FoundEvent {
             key: None,
             value: None,
             headers: Vec::new(),
+            is_in_store: false,
         },
         id: id.to_owned(),
         correlation_id: "C-1".to_owned(),

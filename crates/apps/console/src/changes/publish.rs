@@ -167,6 +167,7 @@ async fn preview(
         key,
         value,
         headers,
+        is_in_store: false,
     };
     let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
     let content = Content::new(&record, &schemas);

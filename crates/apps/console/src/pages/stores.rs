@@ -215,9 +215,12 @@ fn event(content: &Content<'_>) -> Markup {
                 p {
                     strong { (shown::record(topic, *partition, *offset, event_type(content))) }
                     span.muted { (shown::time(*timestamp)) }
+                    @if let Some(author) = content.record.author() {
+                        span.muted { "by " (author) }
+                    }
                     @if let Some(envelope) = content.envelope() {
                         @if let Some(user) = &envelope.user {
-                            span.muted { "by " (user) }
+                            span.muted { "claims to be " (user) }
                         }
                         @if let Some(tenant) = &envelope.tenant {
                             span.muted.wide { "tenant " (tenant) }

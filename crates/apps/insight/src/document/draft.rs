@@ -80,7 +80,7 @@ impl Draft {
             }
             "headers" => self.headers = headers(json.get())?,
             // Only a stored or a received record has these fields.
-            "topic" | "offset" | "revision" | "envelope" | "ack" => {}
+            "topic" | "offset" | "revision" | "author" | "envelope" | "ack" => {}
             "receipt" | "deliveries" | "alone" | "lock_ms" => {}
             "decoded" | "schema_id" | "schema_error" => {}
             "decoded_key" | "key_schema_id" | "key_schema_error" => {}
@@ -143,7 +143,16 @@ mod tests {
             let topic = "fees".into();
             let key = value.clone();
             let timestamp = TimestampMs::new(1_001);
-            let record = Record { topic, partition: 2, offset: 7, timestamp, key, value, headers };
+            let record = Record {
+                topic,
+                partition: 2,
+                offset: 7,
+                timestamp,
+                key,
+                value,
+                headers,
+                is_in_store: false,
+            };
             let line =
                 serde_json::to_vec(&Document::decoded(&record, &Resolved::default())).unwrap();
             let Record { key, value, headers, .. } = record;

@@ -56,6 +56,7 @@ mod tests {
             key: None,
             value: Some(r#"{"type":"parking"}"#.into()),
             headers: headers.iter().map(header).collect(),
+            is_in_store: false,
         };
         Envelope::of(&record).map(|envelope| envelope.0)
     }

@@ -134,7 +134,11 @@ impl Search {
         self.request.from_offset = page.next_offset;
         self.request.end_offset = Some(page.end_offset);
         Ok(Some(SearchPage {
-            events: page.events.into_iter().map(|event| self.event_from_proto(event)).collect(),
+            events: page
+                .events
+                .into_iter()
+                .map(|it| self.event_from_proto(it, topic.is_store))
+                .collect(),
             offsets: page.next_offset.saturating_sub(page.start_offset),
             offsets_left: page.end_offset.saturating_sub(page.next_offset),
             records_read: page.records_read,
@@ -142,7 +146,7 @@ impl Search {
         }))
     }
 
-    fn event_from_proto(&self, event: v1::FoundEvent) -> FoundEvent {
+    fn event_from_proto(&self, event: v1::FoundEvent, is_in_store: bool) -> FoundEvent {
         FoundEvent {
             record: Record {
                 topic: Arc::clone(&self.partition.topic),
@@ -156,6 +160,7 @@ impl Search {
                     .into_iter()
                     .map(|(key, value)| RecordHeader::new(key, Some(value.into())))
                     .collect(),
+                is_in_store,
             },
             id: event.id,
             correlation_id: event.correlation_id,

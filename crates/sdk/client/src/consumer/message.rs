@@ -52,8 +52,16 @@ impl Message {
         let Corrupt { topic, partition, offset, .. } = Corrupt::clone(&undecodable.corrupt);
         let timestamp = clock::wall();
         let headers = Vec::new();
-        let record =
-            Record { topic, partition, offset, timestamp, key: None, value: None, headers };
+        let record = Record {
+            topic,
+            partition,
+            offset,
+            timestamp,
+            key: None,
+            value: None,
+            headers,
+            is_in_store: false,
+        };
         Self { undecodable: Some(undecodable), ..Self::new(record, handle) }
     }
 

@@ -122,6 +122,7 @@ pub(super) fn decode(
                 .into_iter()
                 .map(|header| RecordHeader::new(header.name, header.value))
                 .collect(),
+            is_in_store: response.is_store,
         },
         receipt: Receipt {
             topic: Arc::clone(topic),

@@ -107,6 +107,7 @@ impl Queues {
             records: response.records,
             lock_ms: millis(settings.lock).try_into().unwrap_or(u32::MAX),
             dead_letters: settings.dead_letters,
+            is_store: self.shared.view.topic(topic).is_some_and(|it| it.is_store),
             ..v1::ReceiveResponse::default()
         };
         let topic: Arc<str> = topic.into();

@@ -127,6 +127,7 @@ impl Cursor {
             key: record.key,
             value: record.value,
             headers: record.headers,
+            is_in_store: self.chunk.is_in_store,
         }
     }
 

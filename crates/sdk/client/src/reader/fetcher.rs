@@ -300,6 +300,7 @@ impl Fetcher {
             partition.back_off(now, Duration::ZERO, error);
             return Ok(Route::RetryAt(partition.not_before));
         };
+        partition.is_in_store = metadata.is_store;
 
         if let Some(follower) = partition.read_replica {
             return Ok(Route::Node(follower));

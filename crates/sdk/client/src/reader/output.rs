@@ -19,6 +19,7 @@ use crate::{Error, Result};
 pub(crate) struct Chunk {
     pub(crate) id: PartitionId,
     pub(crate) topic: Arc<str>,
+    pub(crate) is_in_store: bool,
     /// The partition's generation in the plan at the time of the fetch.
     pub(crate) generation: u64,
     pub(crate) batches: VecDeque<ValidatedBatch>,
@@ -239,6 +240,7 @@ mod tests {
         Chunk {
             id: PartitionId::new(TopicId::default(), PartitionIndex::new(index)),
             topic: "fees".into(),
+            is_in_store: false,
             generation: 0,
             batches: VecDeque::new(),
             from: 0,

@@ -30,7 +30,16 @@ fn record(headers: &[(&str, &str)], value: impl AsRef<[u8]>) -> Record {
 
 fn stored(record: NewRecord) -> Record {
     let NewRecord { topic, key, value, headers, .. } = record;
-    Record { topic, partition: 3, offset: 17, timestamp: TimestampMs::new(5), key, value, headers }
+    Record {
+        topic,
+        partition: 3,
+        offset: 17,
+        timestamp: TimestampMs::new(5),
+        key,
+        value,
+        headers,
+        is_in_store: false,
+    }
 }
 
 fn structured(value: impl AsRef<[u8]>) -> Record {

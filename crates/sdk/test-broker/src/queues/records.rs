@@ -81,6 +81,7 @@ pub(crate) fn receive(
     request: v1::ReceiveRequest,
 ) -> Result<v1::ReceiveResponse> {
     let (topic, queue) = find(state, &request.queue.unwrap_or_default())?;
+    let is_store = state.topics.get(topic)?.config.is_store;
     let now = state.clock.now();
     let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
 
@@ -101,6 +102,7 @@ pub(crate) fn receive(
         lock_ms: queue.settings.lock.as_millis().try_into().expect("at most 12 hours"),
         dead_letters: queue.settings.dead_letters.clone(),
         max_deliveries: queue.settings.max_deliveries,
+        is_store,
         has_more: partition.queues.get(queue.id).is_some_and(|entries| entries.ready(now, 1) > 0),
         error: None,
     })

@@ -10,6 +10,7 @@ pub use quipu_types::dead_letters::REDRIVE_GROUP;
 use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin, topic_of};
 use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::record::RecordHeader;
+use quipu_types::stream::STORE_HEADERS;
 
 use super::{Audience, FailureDetails};
 
@@ -190,6 +191,7 @@ impl DeadLetter {
     pub(super) fn event(&self, audience: Audience<'_>) -> Result<NewRecord> {
         let Record { key, value, .. } = &self.record;
         let mut headers = own_headers(&self.record);
+        headers.retain(|header| !STORE_HEADERS.contains(&header.key()));
         if self.record.header(REDRIVE_ORIGIN).is_none()
             && let (Some(topic), Some(partition), Some(offset)) =
                 (&self.topic, self.partition, self.offset)
@@ -353,6 +355,7 @@ mod tests {
                 header(DUE_HEADER, 9_000),
                 header(TICKET_HEADER, 1),
             ],
+            is_in_store: false,
         }
     }
 
@@ -376,7 +379,16 @@ mod tests {
         let NewRecord { topic, key, value, headers, timestamp, .. } =
             write(event, &details, "fees.dlq");
         let timestamp = timestamp.expect("a dead letter has a timestamp");
-        DeadLetter::read(Record { topic, partition: 0, offset: 7, timestamp, key, value, headers })
+        DeadLetter::read(Record {
+            topic,
+            partition: 0,
+            offset: 7,
+            timestamp,
+            key,
+            value,
+            headers,
+            is_in_store: false,
+        })
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::dead_letters::{DeadLetterWriter, Failure};
 ///     Ok(())
 /// }
 /// # let fee = Record { topic: "fees".into(), partition: 0, offset: 0, key: None, value: None,
-/// #     timestamp: TimestampMs::new(0), headers: vec![] };
+/// #     timestamp: TimestampMs::new(0), headers: vec![], is_in_store: false };
 /// // A handler is tested without a cluster.
 /// let handled = on_fee(Attempt::new(fee));
 /// # drop(handled);

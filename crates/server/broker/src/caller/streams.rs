@@ -34,7 +34,7 @@ impl Caller {
         let action = if write.is_deletion() { Action::Delete } else { Action::Publish };
         self.require_topic(action, partition.topic).await.map_err(StreamsError::from)?;
 
-        let write = Arc::new(write);
+        let write = Arc::new(write.by(self.principal().as_str()));
         let writing = Box::pin(self.decide_and_append(partition, &write, deadline));
         if !write.is_deletion() {
             return writing.await;

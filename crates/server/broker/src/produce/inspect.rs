@@ -14,11 +14,11 @@ use quipu_node::Known;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::AppendError;
 use quipu_types::TimestampMs;
-use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{
     BatchHeader, Codec, Inspection, RecordError, RecordsIter, TimestampType, ValidatedBatch,
 };
+use quipu_types::stream::is_valid_copy;
 
 use super::compress::{self, Attempt};
 use super::delays::DelayCheck;
@@ -54,7 +54,7 @@ pub(super) struct Findings {
     /// The batch to store instead, if its `max_timestamp` was raised.
     pub(super) corrected: Option<ValidatedBatch>,
     /// Whether the topic is an event store, and every record is a dead letter that is being
-    /// redriven.
+    /// redriven, without the headers that only the events of streams have.
     pub(super) is_redrive: bool,
     /// Whether a record may have a due time or a ticket.
     may_have_delays: bool,
@@ -257,7 +257,7 @@ fn is_redrive(batch: &ValidatedBatch, section: &[u8]) -> bool {
     // `records` avoids the copy, but works only for an uncompressed batch.
     let mut records =
         batch.records().unwrap_or_else(|_| batch.records_of(Bytes::copy_from_slice(section)));
-    records.all(|result| result.is_ok_and(|(_, record)| record.header(REDRIVE_COUNT).is_some()))
+    records.all(|result| result.is_ok_and(|(_, record)| is_valid_copy(&record)))
 }
 
 /// Checks the records without an upper bound on their timestamps, and copies the batch with the

@@ -128,6 +128,7 @@ async fn receive(call: Call, request: v1::ReceiveRequest) -> Handled<v1::Receive
         dead_letters: received.settings.dead_letters,
         max_deliveries: received.settings.max_deliveries,
         has_more: received.has_more,
+        is_store: received.is_store,
         error: None,
     })
 }

@@ -29,7 +29,16 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
         RecordHeader::new(key, parts.next().map(shared))
     });
     let (topic, timestamp, headers) = ("fees".into(), TimestampMs::new(0), headers.collect());
-    let record = Record { topic, partition: 0, offset: 0, timestamp, key: None, value, headers };
+    let record = Record {
+        topic,
+        partition: 0,
+        offset: 0,
+        timestamp,
+        key: None,
+        value,
+        headers,
+        is_in_store: false,
+    };
     let searched = Attributes::of(&record.headers, record.value.as_deref().unwrap_or_default());
     assert!(searched.id.is_none_or(|id| id.len() <= ID_BYTES_MAX));
     let decoded = AnyEvent::read(&record, None).map_err(|it| it.to_string()).and_then(|event| {

@@ -18,7 +18,16 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
     let Ok(filter) = Filter::parse(&[text]) else { return Verdict::Refused };
     let value = parts.next().map(Bytes::copy_from_slice);
     let (topic, timestamp, key) = ("fees".into(), TimestampMs::new(0), value.clone());
-    let record = Record { topic, partition: 0, offset: 0, timestamp, key, value, headers: vec![] };
+    let record = Record {
+        topic,
+        partition: 0,
+        offset: 0,
+        timestamp,
+        key,
+        value,
+        headers: vec![],
+        is_in_store: false,
+    };
     filter.matches(&Content::new(&record, &Resolved::default()));
     Verdict::Accepted
 }

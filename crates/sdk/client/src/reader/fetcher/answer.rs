@@ -164,6 +164,7 @@ impl Fetcher {
         output.put(Chunk {
             id,
             topic,
+            is_in_store: partition.is_in_store,
             generation,
             batches,
             from,

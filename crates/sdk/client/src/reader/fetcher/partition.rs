@@ -14,6 +14,8 @@ use crate::{Error, Result, backoff};
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) topic: Arc<str>,
+    /// Whether the topic is a store. It is set before each request.
+    pub(super) is_in_store: bool,
     /// The partition's generation in the plan.
     pub(super) generation: u64,
     /// The partition failed permanently and is not fetched again in this generation.
@@ -60,6 +62,7 @@ impl Partition {
     pub(super) fn new(planned: PlannedPartition) -> Self {
         Self {
             topic: planned.topic,
+            is_in_store: false,
             generation: planned.generation,
             is_parked: false,
             position: planned.bounds.map_or(0, |bounds| bounds.start),

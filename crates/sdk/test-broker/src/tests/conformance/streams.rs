@@ -5,7 +5,7 @@ use quipu_client::stream::Expected::{self, Any, Exists, NoStream, Revision};
 use quipu_client::stream::{Appended, Page};
 use quipu_client::{Effect, ErrorCode, NewRecord, NewTopic};
 use quipu_types::dead_letters::REDRIVE_COUNT;
-use quipu_types::stream::RESERVED_HEADERS;
+use quipu_types::stream::{RESERVED_HEADERS, STORE_HEADERS};
 
 use super::{Fixture, assert_fails, read, value, values};
 
@@ -139,8 +139,12 @@ pub(super) async fn a_store_accepts_published_and_redriven_records_but_no_batche
         }
     }
     assert_eq!(shown(it.client.streams().last(&it.topic, "b").await?), "1b of 1");
-    let copy = it.event("c").key(STREAM).header("quipu-revision", "2");
+    let copy = it.event("c").key(STREAM);
     assert_fails(it.client.enqueue(copy.clone()).await?.await, ErrorCode::StreamsOnly);
+    for name in STORE_HEADERS {
+        let forged = copy.clone().header(REDRIVE_COUNT, "1").header(name, "2");
+        assert_fails(it.client.enqueue(forged).await?.await, ErrorCode::StreamsOnly);
+    }
     it.client.enqueue(copy.header(REDRIVE_COUNT, "1")).await?.await?;
     it.client.publish(it.record("d")).await?;
     assert_eq!(it.history(1).await?, "1a of 1");
