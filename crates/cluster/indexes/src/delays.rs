@@ -40,7 +40,7 @@ impl Indexes {
     }
 
     /// Like [`Self::delays`], for one page of a census. The pages of all partitions take turns, and
-    /// together run for at most 5 % of the time on average.
+    /// together work for about 5 % of the time on average.
     pub async fn census<T: Send + 'static>(
         self: &Arc<Self>,
         handle: &PartitionHandle,

@@ -8,6 +8,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// The pause after a job, as a multiple of its duration. Jobs thus run for 5 % of the time.
 const PAUSE_FACTOR: u32 = 19;
+/// The most of a job's duration that causes a pause. A job is a page of about a thousand rows, so
+/// one that takes longer has waited for a processor or the disk.
+const CHARGE_MAX: Duration = Duration::from_millis(10);
 /// The pauses that may be outstanding. After a quiet time, jobs run for 3 s without a pause.
 const BURST: Duration = Duration::from_secs(57);
 
@@ -46,7 +49,8 @@ impl Turn {
 
     fn end(mut self, started_at: Duration) {
         let time = self.clock.monotonic().saturating_sub(started_at);
-        *self.rested_at = started_at.max(*self.rested_at) + time + time * PAUSE_FACTOR;
+        *self.rested_at =
+            started_at.max(*self.rested_at) + time + time.min(CHARGE_MAX) * PAUSE_FACTOR;
     }
 }
 
@@ -55,19 +59,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn after_a_burst_a_job_of_one_second_starts_every_twenty() {
-        let clock = Clock::fixed(0);
-        let pacer = Pacer::new(clock.clone());
+    async fn after_a_burst_jobs_pause_for_their_work_but_not_for_their_waiting() {
+        for (job_ms, period_ms) in [(5, 100), (1_000, 1_190)] {
+            let clock = Clock::fixed(0);
+            let pacer = Pacer::new(clock.clone());
 
-        let first_at = clock.monotonic();
-        let mut starts = Vec::new();
-        for _ in 0..6 {
-            let turn = pacer.turn().await;
-            let started_at = clock.monotonic();
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            turn.end(started_at);
-            starts.push((started_at - first_at).as_secs());
+            let mut starts = Vec::new();
+            for _ in 0..1_000 {
+                let turn = pacer.turn().await;
+                let started_at = clock.monotonic();
+                tokio::time::advance(Duration::from_millis(job_ms)).await;
+                turn.end(started_at);
+                starts.push(started_at.as_millis());
+            }
+            assert_eq!(starts[2] - starts[1], u128::from(job_ms));
+            assert_eq!(starts[999] - starts[998], period_ms);
         }
-        assert_eq!(starts, [0, 1, 2, 3, 23, 43]);
     }
 }

@@ -27,21 +27,19 @@ pub(crate) async fn run(queues: &Queues, led: &LedPartition, mut share: EntrySha
         tokio::time::sleep(RETRY_SOON).await;
     }
     let mut topic = led.topic.clone();
-    let mut progress = led.handle.watch();
-    let mut state = led.handle.queues().clone();
     let mut in_flight = FuturesUnordered::new();
     let mut admitting_queues = BTreeSet::new();
     let mut reservation = None;
 
     loop {
-        let entries = state.borrow_and_update().entry_count();
+        let mut changes = led.changes();
+        let entries = led.state().entry_count();
         // Count the current entries before the old count and the reservation are released, so that
         // the shard's total is never too low.
         let old_share = std::mem::replace(&mut share, led.reserve_entries(entries));
         drop(old_share);
         drop(reservation.take());
 
-        progress.mark_unchanged();
         let log = stable_log(&led.handle);
         let now = led.node.cluster_time();
         let mut sleep = None;
@@ -74,8 +72,7 @@ pub(crate) async fn run(queues: &Queues, led: &LedPartition, mut share: EntrySha
                 admitting_queues.remove(&queue);
                 reservation = entries;
             }
-            Ok(()) = state.changed() => {}
-            Ok(()) = progress.changed() => {}
+            Ok(()) = changes.next() => {}
             Ok(()) = topic.changed() => {}
             () = tokio::time::sleep(pause), if sleep.is_some() => {}
             else => return,

@@ -1,11 +1,11 @@
-//! Counts the delays of a partition's queues in its index, and raises their floors.
+//! Corrects the counts of a partition's delays from its index, and raises the floors.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_delivery::Census;
-use quipu_node::error::RETRY_SOON;
+use quipu_delivery::{Census, CensusBasis};
+use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_types::{Offset, QueueId};
 
 use crate::error::QueueError;
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The time between censuses while delays end without being admitted, which changes only the counts.
 const UNADMITTED_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Repeats the census after each change, once the partition has had a delay or a marker.
+/// Repeats the census when its result may differ, once the partition has had a delay or a marker.
 pub(crate) async fn run(queues: &Queues, led: &LedPartition) {
     let mut state = led.handle.queues().clone();
     if state.wait_for(|state| state.index_from(Offset::ZERO).is_some()).await.is_err() {
@@ -31,19 +31,22 @@ pub(crate) async fn run(queues: &Queues, led: &LedPartition) {
     let mut topic = led.topic.clone();
     loop {
         topic.mark_unchanged();
-        let mut changes = led.changes();
+        let basis = current_basis(led);
         let result = Box::pin(count(queues, led)).await;
         tokio::time::sleep(INTERVAL).await;
-        if let Err(error) = result {
-            let partition = led.handle.id();
-            tracing::debug!(%partition, %error, "cannot count delays; retrying");
-            continue;
-        }
+        let census = match result {
+            Ok(census) => census,
+            Err(error) => {
+                let partition = led.handle.id();
+                tracing::debug!(%partition, %error, "cannot count delays; retrying");
+                continue;
+            }
+        };
 
         let sleep = until_outdated(led);
         tokio::select! {
             biased;
-            changed = changes.next() => if changed.is_err() {
+            changed = relevant_change(led, &basis, census.as_ref()) => if changed.is_err() {
                 return;
             },
             Ok(()) = topic.changed() => {}
@@ -52,23 +55,57 @@ pub(crate) async fn run(queues: &Queues, led: &LedPartition) {
     }
 }
 
-async fn count(queues: &Queues, led: &LedPartition) -> Result<(), QueueError> {
+fn current_basis(led: &LedPartition) -> CensusBasis {
+    let log = stable_log(&led.handle);
+    led.state().census_basis(log)
+}
+
+/// Waits for a change after which another census may have another result.
+async fn relevant_change(
+    led: &LedPartition,
+    basis: &CensusBasis,
+    census: Option<&Census>,
+) -> Result<(), RouteError> {
+    let mut changes = led.changes();
+    let is_floor_released = || census.is_some_and(|it| it.is_floor_released(&led.state()));
+    while current_basis(led) == *basis && !is_floor_released() {
+        changes.next().await?;
+    }
+    Ok(())
+}
+
+/// Waits until a queue is reset or purged, or the partition is closed.
+async fn new_epoch(led: &LedPartition, epochs: &BTreeMap<QueueId, u64>) {
+    let mut changes = led.changes();
+    let is_same = |id: QueueId| led.state().get(id).is_none_or(|it| it.epoch() == epochs[&id]);
+    while epochs.keys().copied().all(is_same) && changes.next().await.is_ok() {}
+}
+
+async fn count(queues: &Queues, led: &LedPartition) -> Result<Option<Census>, QueueError> {
     let Some((census, epochs)) = start(led) else {
-        led.waiting.send_replace(BTreeMap::new());
-        return Ok(());
+        led.waiting.lock().clear();
+        return Ok(None);
     };
-    let census = Runner::new(queues, &led.handle, census).paced().finish().await?;
+    let is_urgent = census.is_urgent();
+    let runner = Runner::new(queues, &led.handle, census);
+    let runner = if is_urgent { runner } else { runner.paced() };
+    let census = tokio::select! {
+        biased;
+        census = runner.finish() => census?,
+        // An urgent census must not wait for a paced one.
+        () = new_epoch(led, &epochs), if !is_urgent => return Err(RouteError::NotReady.into()),
+    };
 
     let mut counts = BTreeMap::new();
     for (id, waiting) in census.counts() {
         counts.insert((id, epochs[&id]), waiting);
     }
-    led.waiting.send_replace(counts);
+    *led.waiting.lock() = counts;
 
     if let Some(command) = census.command() {
         led.propose(command, led.node.commit_deadline()).await?;
     }
-    Ok(())
+    Ok(Some(census))
 }
 
 /// Returns a census, and the epoch of each queue at its start.
@@ -86,8 +123,8 @@ fn start(led: &LedPartition) -> Option<(Census, BTreeMap<QueueId, u64>)> {
 /// The time after which the counts must be renewed even if the partition does not change.
 fn until_outdated(led: &LedPartition) -> Option<Duration> {
     let now = led.node.cluster_time();
-    let counts = led.waiting.borrow().clone();
-    let delaying = counts.into_iter().filter(|(_, waiting)| waiting.delayed > 0);
+    let counts = led.waiting.lock().clone();
+    let delaying = counts.into_iter().filter(|(_, waiting)| waiting.has_undue);
     let until_due =
         delaying.map(|((id, _), _)| led.until_due(id, now).unwrap_or_default()).min()?;
     Some(until_due.max(UNADMITTED_INTERVAL))

@@ -29,10 +29,7 @@ pub enum Detail {
 pub struct DescribedPartition {
     pub queue: QueueId,
     pub partition: PartitionIndex,
-    /// It includes the delays as the last census has counted them.
     pub summary: Summary,
-    /// The queue has delays, and no count or an outdated one, so `summary` may lack many.
-    pub is_counting: bool,
     /// The partition has lost records, and this node has seen a loss of the queue within a day.
     pub is_loss_recent: bool,
     /// The backlog starts with a record of an open transaction.
@@ -95,9 +92,10 @@ impl Queues {
 
             let awaits_transaction = summary.backlog > 0 && summary.cursor >= last_stable;
             let queue_state = state.get(id);
-            let waiting = led.as_ref().zip(queue_state).and_then(|(led, it)| led.counted(id, it));
-            let has_delays = queue_state.is_some_and(|it| it.next_due_at().is_some());
-            summary.add_waiting(waiting.unwrap_or_default(), now);
+            if let Some(queue_state) = queue_state {
+                let waiting = led.as_ref().and_then(|led| led.counted(id, queue_state));
+                summary.add_delays(queue_state, waiting, now, log.log_start());
+            }
             let stall =
                 led.as_ref().and_then(|led| led.stalls.lock().get(&summary.cursor).copied());
             if let Some((queue_state, since)) = queue_state.zip(stall) {
@@ -119,13 +117,10 @@ impl Queues {
                 }
             }
 
-            let is_count_old = waiting.is_none_or(|it| it.is_outdated(summary.cursor, now));
-            let has_uncounted_trim = summary.floor < log.log_start();
             descriptions.push(DescribedPartition {
                 queue: id,
                 partition: partition.index,
                 summary,
-                is_counting: has_delays && (is_count_old || has_uncounted_trim),
                 is_loss_recent: is_loss_recent && summary.lost > 0,
                 awaits_transaction,
                 held: handle.held().filter(|held| held.holder == id),

@@ -50,7 +50,7 @@ pub(crate) struct LedPartition {
     /// See [`Self::turn`].
     pub(crate) turns: Mutex<BTreeMap<QueueId, Arc<tokio::sync::Mutex<()>>>>,
     /// The result of the last census, by queue and its epoch.
-    pub(crate) waiting: watch::Sender<BTreeMap<(QueueId, u64), Waiting>>,
+    pub(crate) waiting: Mutex<BTreeMap<(QueueId, u64), Waiting>>,
     /// For each offset at which a cursor has stalled, the time from which its age counts.
     pub(crate) stalls: Mutex<BTreeMap<Offset, TimestampMs>>,
     pub(crate) holders: Mutex<Holders>,
@@ -143,13 +143,10 @@ impl LedPartition {
         Some(Duration::from_millis(due.get().abs_diff(now.get())).min(QUEUE_DELAY_MAX))
     }
 
-    /// The delays of a queue. Returns `None` if no census has counted them since this node became
-    /// the leader, or since the queue was reset or purged.
+    /// Returns `None` if no census has counted the queue since this node became the leader, or since
+    /// the queue was reset or purged.
     pub(crate) fn counted(&self, id: QueueId, queue: &Queue) -> Option<Waiting> {
-        if queue.next_due_at().is_none() {
-            return Some(Waiting::default());
-        }
-        self.waiting.borrow().get(&(id, queue.epoch())).copied()
+        self.waiting.lock().get(&(id, queue.epoch())).copied()
     }
 
     /// Admissions and revisions of a queue take turns, because each makes the others stale.

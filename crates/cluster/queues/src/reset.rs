@@ -1,14 +1,16 @@
 //! The calls with which an operator replays or discards the records of a queue.
 
-use quipu_delivery::{Command, Queue, Reply, Summary};
-use quipu_node::error::RouteError;
+use quipu_delivery::{Command, PurgeCount, Queue, Reply, Subject};
+use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_runtime::Deadline;
 use quipu_types::queue::{Purge, PurgePreview};
 use quipu_types::{Offset, PartitionIndex, QueueId};
 
 use crate::error::QueueError;
-use crate::led::LedPartition;
+use crate::led::{LedPartition, stable_log, subject};
 use crate::queues::{CATCH_UP_TIMEOUT, QueueRef, Queues};
+use crate::reader::Reuse;
+use crate::runner::Runner;
 
 impl Queues {
     /// Delivers the settled records from `start` on again. Returns an upper bound of their number.
@@ -40,8 +42,8 @@ impl Queues {
         Ok(replayed)
     }
 
-    /// Counts the records that a purge would drop. It waits only briefly for a census, because a
-    /// purge needs no index.
+    /// Counts the records that a purge would drop. It waits only briefly for a census and for the
+    /// backlog, because a purge needs neither the index nor the log.
     ///
     /// # Errors
     /// [`QueueError`].
@@ -51,14 +53,26 @@ impl Queues {
         partition: PartitionIndex,
         deadline: Deadline,
     ) -> Result<PurgePreview, QueueError> {
-        let (led, _) = self.route(queue, partition, deadline).await?;
+        let (led, record) = self.route(queue, partition, deadline).await?;
+        let subject = subject(&queue.name, &record);
         let clock = &self.node.clock;
         let deadline = deadline.earlier(Deadline::after(clock, CATCH_UP_TIMEOUT));
-        let mut counts = led.waiting.subscribe();
+
+        let mut count = purge_count(&led, subject)?;
+        while count.awaits_census() && deadline.remaining(clock) > RETRY_SOON {
+            tokio::time::sleep(RETRY_SOON).await;
+            count = purge_count(&led, subject)?;
+        }
+
+        let mut runner = Runner::new(self, &led.handle, count);
         loop {
-            let preview = preview(&led, queue.id).ok_or(RouteError::NotReady)?;
-            if !preview.is_counting || deadline.timeout(clock, counts.changed()).await.is_err() {
-                return Ok(preview);
+            let preview = runner.job().preview();
+            let step = Box::pin(runner.catch_up_and_step(|_| Reuse::Unlikely, deadline));
+            let result = deadline.timeout(clock, step).await;
+            // After a failure, the preview reports that it is incomplete.
+            let Ok(Ok(has_ended)) = result else { return Ok(preview) };
+            if has_ended || deadline.is_past(clock) {
+                return Ok(runner.job().preview());
             }
         }
     }
@@ -100,16 +114,9 @@ async fn apply(led: &LedPartition, command: Command, deadline: Deadline) -> Resu
     if reply == Reply::Done { Ok(()) } else { Err(RouteError::NotReady.into()) }
 }
 
-fn preview(led: &LedPartition, queue: QueueId) -> Option<PurgePreview> {
-    let end = led.end();
-    let now = led.node.cluster_time();
+fn purge_count(led: &LedPartition, subject: Subject<'_>) -> Result<PurgeCount, RouteError> {
+    let log = stable_log(&led.handle);
     let state = led.state();
-    let mut summary = state.describe(queue, now, end, led.shard_capacity())?;
-    let waiting = led.counted(queue, state.get(queue)?);
-    summary.add_waiting(waiting.unwrap_or_default(), now);
-
-    let Summary { backlog, ready, locked, retrying, blocked, delayed, .. } = summary;
-    let due = backlog + ready + locked + retrying + blocked;
-    let is_counting = waiting.is_none_or(|it| it.is_outdated(summary.cursor, now));
-    Some(PurgePreview { end, now, due, delayed, is_counting })
+    let waiting = state.get(subject.id).and_then(|queue| led.counted(subject.id, queue));
+    state.purge_count(subject, led.node.cluster_time(), log, waiting).ok_or(RouteError::NotReady)
 }

@@ -6,7 +6,7 @@
 mod due;
 mod sweep;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use quipu_types::queue::QueueId;
 use quipu_types::{Offset, Progress, TimestampMs};
@@ -14,9 +14,10 @@ use quipu_types::{Offset, Progress, TimestampMs};
 use self::due::DueScan;
 use self::sweep::Sweep;
 use crate::command::{Admit, Admitted, Command, NO_KEY, Source};
-use crate::entries::count_of;
+use crate::counts::Counts;
 use crate::index::Index;
 use crate::job::{Job, Log, Meter, Need, Slot};
+use crate::overlay::Overlay;
 use crate::place::{Place, Placer};
 use crate::queue::Queue;
 use crate::queues::Queues;
@@ -34,6 +35,8 @@ pub struct Admission {
     end: Offset,
     /// The capacity that is kept for the sources after the current one.
     later_capacity: usize,
+    /// Whether the queue had delays or parked keys at the start.
+    has_waiting: bool,
 }
 
 /// The command so far, and the queue as that command would leave it.
@@ -42,7 +45,7 @@ struct Draft {
     admit: Admit,
     /// Its cursor stays where the admission has started.
     placer: Placer,
-    key_counts: BTreeMap<u32, usize>,
+    key_counts: Overlay<usize>,
     changed_keys: BTreeSet<u32>,
     /// The size of `changed_keys` at which the current source changes no further key.
     changed_keys_max: usize,
@@ -121,7 +124,7 @@ impl Queues {
                 ..Admit::default()
             },
             placer: self.placer(subject, queue, queue.position.markers_end, log),
-            key_counts: queue.entries.key_counts().clone(),
+            key_counts: Overlay::new(queue.entries.key_counts()),
             changed_keys: BTreeSet::new(),
             changed_keys_max: 0,
             changed_keys_per_source: self.bounds.changed_keys,
@@ -135,6 +138,7 @@ impl Queues {
             draft,
             sources,
             end,
+            has_waiting: queue.position.delays.is_some() || !queue.entries.parked().is_empty(),
             later_capacity: self.capacity(queue, shard_capacity).min(self.bounds.admitted),
         };
         admission.start_source();
@@ -188,6 +192,17 @@ impl Admission {
         self.sources.iter().all(|source| *source == Source::Cursor)
     }
 
+    /// Whether most of the records that are read next will probably be delivered soon. A sweep
+    /// passes over most of what it reads, and so does a cursor among delays or parked records.
+    #[must_use]
+    pub fn reads_for_delivery(&self) -> bool {
+        let draft = &self.draft;
+        let has_waiting =
+            self.has_waiting || draft.admit.passed.is_some() || !draft.changed_keys.is_empty();
+        let read_count = self.next_offset().get() - draft.placer.position.cursor.get();
+        self.is_at_cursor() && (!has_waiting || 2 * self.entry_count() as u64 > read_count)
+    }
+
     /// The record that the cursor reads next.
     #[must_use]
     pub fn next_offset(&self) -> Offset {
@@ -229,7 +244,7 @@ impl Admission {
 
         let Draft { mut admit, placer, changed_keys, .. } = *self.draft;
         for key_hash in changed_keys {
-            admit.parked.push((key_hash, placer.parked.get(&key_hash).copied()));
+            admit.parked.push((key_hash, placer.parked.get(key_hash)));
         }
         Some(Command::Admit(Box::new(admit)))
     }
@@ -242,7 +257,7 @@ impl Draft {
     }
 
     fn entries_of(&self, key_hash: u32) -> usize {
-        count_of(&self.key_counts, key_hash)
+        self.key_counts.get(key_hash).unwrap_or(0)
     }
 
     fn can_change_keys(&self) -> bool {
@@ -252,7 +267,8 @@ impl Draft {
     fn push(&mut self, record: Admitted) {
         self.capacity = self.capacity.saturating_sub(1);
         if record.key_hash != NO_KEY {
-            *self.key_counts.entry(record.key_hash).or_default() += 1;
+            let count = self.entries_of(record.key_hash) + 1;
+            self.key_counts.set(record.key_hash, Some(count));
         }
         // The due time is the later one only if the time has gone back.
         let visible_at = record.visible_at.max(self.admit.now);
@@ -283,11 +299,12 @@ impl Draft {
             }
             Place::Delayed(record) | Place::Postponed(record, _) => {
                 let key = DueKey { time: record.visible_at, offset };
+                let is_postponed = matches!(place, Place::Postponed(..));
                 if key >= self.placer.position.due_cursor {
                     Delays::of(key).add_to(&mut self.admit.passed);
-                } else if matches!(place, Place::Postponed(..))
-                    || !self.placer.is_cancelled(index, offset, slot)?
-                {
+                    let one = if is_postponed { Counts::POSTPONED } else { Counts::PUBLISHED };
+                    self.admit.balance = self.admit.balance + one;
+                } else if is_postponed || !self.placer.is_cancelled(index, offset, slot)? {
                     self.push(record);
                 }
             }
@@ -298,15 +315,15 @@ impl Draft {
 
     fn push_or_park(&mut self, record: Admitted) {
         let Admitted { offset, key_hash, .. } = record;
-        if let Some(parked) = self.placer.parked.get_mut(&key_hash) {
+        if let Some(parked) = self.placer.parked.get_mut(key_hash) {
             // After a reset, the cursor passes records that are parked already.
             if offset >= parked.end {
                 parked.end = offset.plus(1);
-                parked.count += 1;
+                parked.count = parked.count.saturating_add(1);
                 self.changed_keys.insert(key_hash);
             }
         } else if self.entries_of(key_hash) >= self.key_limit {
-            self.placer.parked.insert(key_hash, Parked::of(offset));
+            self.placer.parked.set(key_hash, Some(Parked::of(record)));
             self.changed_keys.insert(key_hash);
             self.capacity -= 1;
         } else {

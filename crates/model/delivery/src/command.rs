@@ -10,6 +10,7 @@ use quipu_types::{Offset, TimestampMs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::counts::Counts;
 use crate::waiting::{Delays, DueKey, Parked};
 
 /// The `key_hash` of a record that has no order. No key has this hash.
@@ -68,6 +69,8 @@ pub struct Admit {
     pub(crate) due: Option<DueStep>,
     /// The delays that the cursor has passed over.
     pub(crate) passed: Option<Delays>,
+    /// Their number, less the delays that the due cursor has admitted.
+    pub(crate) balance: Counts,
 }
 
 /// How far an admission has followed the index.
@@ -121,6 +124,8 @@ pub(crate) struct Counted {
     pub(crate) has_delays: bool,
     /// The queue's total of trimmed delays.
     pub(crate) lost_delays: u64,
+    /// The delays that the census has found, less the balance at its start.
+    pub(crate) correction: Counts,
 }
 
 /// What a queue keeps of a record.

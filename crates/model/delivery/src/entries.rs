@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::RangeBounds;
+use std::sync::Arc;
 
 use quipu_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize, Serializer};
@@ -20,7 +21,8 @@ type Stored = (BTreeMap<Offset, Entry>, BTreeMap<u32, Parked>);
 #[serde(from = "Stored")]
 pub(crate) struct Entries {
     by_offset: BTreeMap<Offset, Entry>,
-    parked: BTreeMap<u32, Parked>,
+    /// Jobs share this map and `key_counts`.
+    parked: Arc<BTreeMap<u32, Parked>>,
     /// The entries that have a key, by [`rank`]. The first of each key blocks the others.
     by_key: BTreeSet<(u32, bool, Offset)>,
     /// The entries that are not blocked, by the time at which they become visible.
@@ -28,7 +30,7 @@ pub(crate) struct Entries {
     /// The entries of `by_time` that can be postponed.
     paused: BTreeSet<(TimestampMs, Offset)>,
     /// The number of entries of each key that has some.
-    key_counts: BTreeMap<u32, usize>,
+    key_counts: Arc<BTreeMap<u32, usize>>,
     /// For each number of entries, how many parked keys have it.
     parked_counts: BTreeMap<usize, usize>,
 }
@@ -42,7 +44,7 @@ impl Entries {
         self.by_offset.keys().next().copied()
     }
 
-    pub(crate) fn parked(&self) -> &BTreeMap<u32, Parked> {
+    pub(crate) fn parked(&self) -> &Arc<BTreeMap<u32, Parked>> {
         &self.parked
     }
 
@@ -52,7 +54,7 @@ impl Entries {
         all.filter(|(_, parked)| offsets.contains(&parked.next)).collect()
     }
 
-    pub(crate) fn key_counts(&self) -> &BTreeMap<u32, usize> {
+    pub(crate) fn key_counts(&self) -> &Arc<BTreeMap<u32, usize>> {
         &self.key_counts
     }
 
@@ -137,11 +139,11 @@ impl Entries {
 
     pub(crate) fn set_parked(&mut self, key_hash: u32, parked: Option<Parked>) {
         let entry_count = count_of(&self.key_counts, key_hash);
-        if self.parked.remove(&key_hash).is_some() {
+        if Arc::make_mut(&mut self.parked).remove(&key_hash).is_some() {
             add(&mut self.parked_counts, entry_count, -1);
         }
         if let Some(parked) = parked {
-            self.parked.insert(key_hash, parked);
+            Arc::make_mut(&mut self.parked).insert(key_hash, parked);
             add(&mut self.parked_counts, entry_count, 1);
         }
     }
@@ -155,7 +157,7 @@ impl Entries {
     }
 
     fn count_entry(&mut self, key_hash: u32, change: isize) {
-        let count = add(&mut self.key_counts, key_hash, change);
+        let count = add(Arc::make_mut(&mut self.key_counts), key_hash, change);
         if self.parked.contains_key(&key_hash) {
             add(&mut self.parked_counts, count.saturating_add_signed(-change), -1);
             add(&mut self.parked_counts, count, 1);
@@ -189,7 +191,7 @@ fn rank(offset: Offset, entry: Entry) -> (u32, bool, Offset) {
     (entry.key_hash, entry.phase != Phase::Locked, offset)
 }
 
-pub(crate) fn count_of<K: Ord + Copy>(counts: &BTreeMap<K, usize>, key: K) -> usize {
+fn count_of<K: Ord + Copy>(counts: &BTreeMap<K, usize>, key: K) -> usize {
     counts.get(&key).copied().unwrap_or(0)
 }
 
@@ -219,6 +221,6 @@ impl From<Stored> for Entries {
 
 impl Serialize for Entries {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (&self.by_offset, &self.parked).serialize(serializer)
+        (&self.by_offset, &*self.parked).serialize(serializer)
     }
 }

@@ -17,14 +17,17 @@ mod bounds;
 mod cancellation;
 mod census;
 mod command;
+mod counts;
 mod entries;
 mod entry;
 mod index;
 mod job;
 mod lookup;
 mod marker;
+mod overlay;
 mod place;
 mod position;
+mod purge_count;
 mod queue;
 mod queues;
 mod record;
@@ -36,7 +39,7 @@ mod waiting;
 
 pub use admission::Admission;
 pub use cancellation::{CancelCheck, CancelCounts, Cancellation};
-pub use census::Census;
+pub use census::{Census, CensusBasis};
 pub use command::{
     Admit, Admitted, Command, Delivery, Recount, Reply, Revise, Rules, Settlement, Target,
     Undecodable,
@@ -44,6 +47,7 @@ pub use command::{
 pub use index::{Index, IndexError, MemoryIndex, Row, marker_rows, record_row, row_source};
 pub use job::{Job, Log, Need, Slot};
 pub use marker::{Applied, Marker};
+pub use purge_count::PurgeCount;
 pub use queue::Queue;
 pub use queues::{Queues, STATE_BYTES_MAX};
 pub use quipu_types::queue::{EntryState, Verb};

@@ -8,6 +8,7 @@ use quipu_types::{Offset, TimestampMs};
 use serde::de::DeserializeOwned;
 
 use crate::command::Target;
+use crate::counts::Counts;
 use crate::index::{
     Delay, Index, IndexError, cancellation_key, cancellation_keys, delay_key, mark_key,
     parse_delay_key, successor,
@@ -106,6 +107,14 @@ pub(crate) struct DelayRow {
 }
 
 impl DelayRow {
+    /// What the row adds to the counts of a queue that awaits it.
+    pub(crate) fn counts(&self) -> Counts {
+        match self.delay {
+            Delay::Published { .. } => Counts::PUBLISHED,
+            Delay::Postponed { .. } => Counts::POSTPONED,
+        }
+    }
+
     /// See [`Markers::cancelling`].
     pub(crate) fn cancellation(
         &self,
@@ -127,6 +136,8 @@ pub(crate) struct DelayScan {
     needed: Range<Offset>,
     next_page: Vec<u8>,
     page: VecDeque<DelayRow>,
+    /// A key above all rows of `needed`, once the scan has met a newer row.
+    needed_end: Option<DueKey>,
     /// The scan may have missed rows from below this offset.
     pub(crate) complete_from: Offset,
 }
@@ -138,6 +149,7 @@ impl DelayScan {
             needed,
             next_page: delay_key(start),
             page: VecDeque::new(),
+            needed_end: None,
             complete_from: Offset::ZERO,
         }
     }
@@ -147,6 +159,21 @@ impl DelayScan {
             self.read_page(covering(index, &self.needed)?)?;
         }
         Ok(self.page.front().copied())
+    }
+
+    /// Like [`Self::peek`], but the scan ends even if publishers add rows faster than it reads.
+    pub(crate) fn peek_needed(
+        &mut self,
+        index: Option<&dyn Index>,
+    ) -> Result<Option<DelayRow>, Need> {
+        let Some(row) = self.peek(index)? else { return Ok(None) };
+        if row.source >= self.needed.end && self.needed_end.is_none() {
+            let index = covering(index, &self.needed)?;
+            let time = last_time(index, row.key.time)?;
+            self.complete_from = self.complete_from.max(index.covered().start);
+            self.needed_end = Some(DueKey { time, offset: self.needed.end });
+        }
+        Ok(self.needed_end.is_none_or(|end| row.key < end).then_some(row))
     }
 
     pub(crate) fn advance(&mut self) {
@@ -173,4 +200,20 @@ impl DelayScan {
         self.next_page = successor(last);
         Ok(())
     }
+}
+
+/// The latest due time in the index, but at least `start`. It bisects, because scans only ascend.
+fn last_time(index: &dyn Index, start: TimestampMs) -> Result<TimestampMs, IndexError> {
+    let mut low = start.get().max(0);
+    let mut high = i64::MAX;
+    while low < high {
+        let middle = high - (high - low) / 2;
+        let key = DueKey { time: TimestampMs::new(middle), offset: Offset::ZERO };
+        if index.scan(&delay_key(key), &delay_key(DueKey::END), 1)?.is_empty() {
+            high = middle - 1;
+        } else {
+            low = middle;
+        }
+    }
+    Ok(TimestampMs::new(low))
 }

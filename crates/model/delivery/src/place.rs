@@ -1,6 +1,5 @@
 //! Decides where a record without an entry is in a queue. Every job uses it, so they all agree.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quipu_types::queue::{QueueSettings, TicketHash};
@@ -11,6 +10,7 @@ use crate::index::{Delay, Index, due_key, text_hash, ticket};
 use crate::job::{Need, Slot};
 use crate::lookup::{DelayRow, Markers};
 use crate::marker::Mark;
+use crate::overlay::Overlay;
 use crate::position::Position;
 use crate::queue::Queue;
 use crate::queues::Queues;
@@ -43,7 +43,7 @@ pub(crate) struct Placer {
     pub(crate) settings: QueueSettings,
     type_hashes: Vec<u64>,
     pub(crate) position: Position,
-    pub(crate) parked: BTreeMap<u32, Parked>,
+    pub(crate) parked: Overlay<Parked>,
     pub(crate) markers: Markers,
 }
 
@@ -66,7 +66,7 @@ impl Queues {
             settings: subject.settings.clone(),
             type_hashes: subject.settings.types.iter().map(|name| text_hash(name)).collect(),
             position: queue.position.clone(),
-            parked: queue.entries.parked().clone(),
+            parked: Overlay::new(queue.entries.parked()),
             markers: self.markers_below(markers_end, log),
         }
     }
@@ -147,7 +147,7 @@ impl Placer {
     fn place_undelayed(&self, record: Admitted) -> Place {
         if record.offset >= self.position.cursor {
             Place::Ahead(record)
-        } else if self.parked.get(&record.key_hash).is_some_and(|it| it.next <= record.offset) {
+        } else if self.parked.get(record.key_hash).is_some_and(|it| it.next <= record.offset) {
             Place::Parked(record)
         } else {
             Place::Settled

@@ -11,9 +11,9 @@ use quipu_types::{Offset, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Delivery, Rules, Settlement};
+use crate::counts::{Counts, Ledger};
 use crate::entries::Entries;
 use crate::position::Position;
-use crate::waiting::Parked;
 
 /// Number of dead-lettered records that a queue remembers.
 pub(crate) const UNHANDLED_KEPT: usize = 64;
@@ -30,6 +30,7 @@ pub struct Queue {
     /// The trimmed records other than `lost_delays`.
     lost: u64,
     pub(crate) lost_delays: u64,
+    pub(crate) ledger: Ledger,
     pub(crate) entries: Entries,
     /// The highest offsets that left without a handler's ack.
     unhandled: BTreeSet<Offset>,
@@ -128,6 +129,12 @@ impl Queue {
         self.version = self.version.wrapping_add(1);
     }
 
+    /// Counts the delays from 0 again. Only a census can count those that are left.
+    fn restart_counts(&mut self) {
+        self.ledger.correction = Counts::default() - self.ledger.balance;
+        self.ledger.is_incomplete = self.position.delays.is_some();
+    }
+
     /// Locks wrap around to 1, because 0 is the lock of an entry that was never delivered.
     fn next_lock(&self) -> u32 {
         self.last_lock.checked_add(1).unwrap_or(1)
@@ -222,9 +229,10 @@ impl Queue {
         }
 
         for (key_hash, parked) in self.entries.parked_in(..log_start) {
-            let rest = Parked { is_trimmed: true, ..parked }.advanced_to(log_start);
+            let parked = parked.trimmed_to(log_start);
+            let rest = parked.advanced_to(log_start);
             if rest.is_none() {
-                self.count_lost(parked.count);
+                self.count_lost(parked.lost());
             }
             self.entries.set_parked(key_hash, rest);
             self.raise_version();

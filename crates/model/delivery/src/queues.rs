@@ -19,7 +19,7 @@ use crate::queue::{Queue, UNHANDLED_KEPT};
 const VARINT_BYTES_MAX: usize = 10;
 /// How many numbers the partition and each queue encode, apart from entries and parked keys.
 const PARTITION_NUMBERS: usize = 7;
-const QUEUE_NUMBERS: usize = 27 + 2 * REPLAYS_KEPT + UNHANDLED_KEPT;
+const QUEUE_NUMBERS: usize = 32 + 2 * REPLAYS_KEPT + UNHANDLED_KEPT;
 const ENTRIES_MAX: usize = Bounds::DEFAULT.entries
     + Bounds::DEFAULT.operators
     + TOPIC_QUEUES_MAX * Bounds::DEFAULT.reserved;

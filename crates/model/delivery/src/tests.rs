@@ -222,7 +222,7 @@ fn the_largest_entry_has_the_size_that_the_bound_assumes() {
     entry.lock = !0;
     assert_eq!(command::encode(&(offset, entry)).len(), entry::ENTRY_BYTES_MAX);
 
-    let parked = waiting::Parked { next: offset, end: offset, count: !0, is_trimmed: true };
+    let parked = waiting::Parked { next: offset, end: offset, count: !0, trimmed: !0, since: !0 };
     assert!(command::encode(&(u32::MAX, parked)).len() <= entry::ENTRY_BYTES_MAX);
 }
 

@@ -8,10 +8,6 @@ use crate::queue::Queue;
 use crate::queues::Queues;
 use crate::record::from_seconds;
 
-/// A count is never outdated within this time, or within this many offsets.
-const COUNT_VALID_MS: u64 = 10_000;
-const COUNT_VALID_OFFSETS: u64 = 1_000;
-
 /// An entry at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryView {
@@ -52,40 +48,42 @@ pub struct Summary {
     pub is_full: bool,
     /// The due cursor or the sweep has work, so records below the cursor may soon be ready.
     pub is_refilling: bool,
+    /// The counts of delays may be far off until a census ends.
+    pub is_counting: bool,
 }
 
-/// The records of a queue that a census has found in the index.
+/// What only a census knows about the delays of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
-    /// The records that are not due.
-    pub delayed: u64,
+    /// Whether a record is not due yet.
+    pub has_undue: bool,
     /// The records that are due, and have no entry yet.
-    pub due: u64,
-    pub postponed: u64,
+    pub(crate) due: u64,
     /// The earliest time from which the age of a due or postponed record counts.
-    pub oldest_since: Option<TimestampMs>,
-    /// The time and the queue's cursor at the start of the census.
-    pub as_of: Option<(TimestampMs, Offset)>,
-}
-
-impl Waiting {
-    /// Whether the count is old, and may lack over a tenth because the cursor has moved since.
-    #[must_use]
-    pub fn is_outdated(&self, cursor: Offset, now: TimestampMs) -> bool {
-        let Some((time, end)) = self.as_of else { return false };
-        let uncounted = cursor.get().saturating_sub(end.get());
-        now.get().abs_diff(time.get()) > COUNT_VALID_MS
-            && uncounted > COUNT_VALID_OFFSETS.max(self.delayed / 10)
-    }
+    pub(crate) oldest_since: Option<TimestampMs>,
 }
 
 impl Summary {
-    /// Adds the result of the last census.
-    pub fn add_waiting(&mut self, waiting: Waiting, now: TimestampMs) {
-        self.delayed += waiting.delayed;
-        self.backlog += waiting.due;
-        self.retrying += waiting.postponed;
-        if let Some(since) = waiting.oldest_since {
+    /// Adds the delays of `queue`. `waiting` is the result of the last census, if there was one.
+    pub fn add_delays(
+        &mut self,
+        queue: &Queue,
+        waiting: Option<Waiting>,
+        now: TimestampMs,
+        log_start: Offset,
+    ) {
+        let Some(delays) = queue.position.delays else { return };
+        let has_due = queue.position.has_due(now);
+        self.is_counting =
+            queue.ledger.is_incomplete || delays.from < log_start || (has_due && waiting.is_none());
+
+        let waiting = waiting.unwrap_or_default();
+        let counts = queue.ledger.counts();
+        let due = if has_due { waiting.due.min(counts.published()) } else { 0 };
+        self.delayed += counts.published() - due;
+        self.backlog += due;
+        self.retrying += counts.postponed();
+        if let Some(since) = waiting.oldest_since.filter(|_| due + counts.postponed() > 0) {
             self.note_age(since, now);
         }
     }
@@ -147,7 +145,7 @@ impl Queues {
             cursor: queue.cursor(),
             floor: queue.floor(),
             backlog,
-            blocked: parked.values().map(|it| it.count).fold(0, u64::saturating_add),
+            blocked: parked.values().map(|it| u64::from(it.count)).sum(),
             parked_keys: parked.len() as u64,
             unstored: deferred_entries.filter(|it| it.is_exhausted()).count() as u64,
             lost: queue.lost(),
@@ -162,6 +160,11 @@ impl Queues {
         // Unlike the census, this does not need the index.
         if let Some(due) = queue.next_due_at() {
             summary.add_unadmitted(queue, due, now);
+        }
+        for (key_hash, parked) in &**parked {
+            if !queue.entries.key_counts().contains_key(key_hash) {
+                summary.add_unadmitted(queue, from_seconds(parked.since), now);
+            }
         }
         for entry in queue.entries(now) {
             summary.note_age(entry.since, now);

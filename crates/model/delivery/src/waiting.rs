@@ -3,6 +3,8 @@
 use quipu_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize};
 
+use crate::command::Admitted;
+
 /// The position of a delay in the index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct DueKey {
@@ -25,9 +27,11 @@ pub(crate) struct Parked {
     pub(crate) next: Offset,
     pub(crate) end: Offset,
     /// It is only reported. It is too high if some of the records were erased, trimmed or purged.
-    pub(crate) count: u64,
-    /// Whether a trim has moved `next`. The records that the sweep does not find are then lost.
-    pub(crate) is_trimmed: bool,
+    pub(crate) count: u32,
+    /// The number of offsets by which trims have moved `next`.
+    pub(crate) trimmed: u32,
+    /// The start of the age of the first record, or of the last one that was admitted, in seconds.
+    pub(crate) since: u32,
 }
 
 impl DueKey {
@@ -54,8 +58,20 @@ impl Delays {
 }
 
 impl Parked {
-    pub(crate) fn of(offset: Offset) -> Self {
-        Self { next: offset, end: offset.plus(1), count: 1, is_trimmed: false }
+    pub(crate) fn of(Admitted { offset, since, .. }: Admitted) -> Self {
+        Self { next: offset, end: offset.plus(1), count: 1, trimmed: 0, since }
+    }
+
+    /// Notes that the offsets from `next` up to `log_start` were deleted.
+    pub(crate) fn trimmed_to(self, log_start: Offset) -> Self {
+        let offsets = u32::try_from(log_start.get() - self.next.get()).unwrap_or(u32::MAX);
+        Self { trimmed: self.trimmed.saturating_add(offsets), ..self }
+    }
+
+    /// At the key's end, the records that were not found and that a trim can have deleted. The
+    /// others were erased or purged.
+    pub(crate) fn lost(self) -> u64 {
+        self.count.min(self.trimmed).into()
     }
 
     /// The records from `next` on, if there are any.

@@ -76,7 +76,7 @@ pub(super) async fn purge(
     if previews.iter().any(|it| it.is_counting) {
         output::note(
             "warning: delayed and retrying records are still being counted, so the purge may drop \
-             many more records than shown",
+             many more or fewer records than shown",
         );
     }
 

@@ -100,7 +100,7 @@ pub struct PurgePreview {
     pub due: u64,
     /// The records whose due time has not arrived.
     pub delayed: u64,
-    /// The delays have not been counted yet, so both numbers may be too low.
+    /// The delays have not been counted yet, so both numbers may be far off.
     pub is_counting: bool,
 }
 

@@ -225,7 +225,6 @@ impl Step<'_> {
     }
 }
 
-/// A sweep passes over most of what it reads.
 fn reuse(admission: &Admission) -> Reuse {
-    if admission.is_at_cursor() { Reuse::Likely } else { Reuse::Unlikely }
+    if admission.reads_for_delivery() { Reuse::Likely } else { Reuse::Unlikely }
 }

@@ -46,6 +46,7 @@ impl DueScan {
                     break;
                 }
                 draft.push(record);
+                draft.admit.balance = draft.admit.balance - row.counts();
                 draft.placer.position.due_cursor = row.key.successor();
                 self.reach(draft, row.key.successor());
             }

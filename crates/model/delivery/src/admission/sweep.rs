@@ -26,7 +26,8 @@ pub(super) struct Sweep {
 impl Sweep {
     pub(super) fn new(draft: &Draft) -> Self {
         let mut sweep = Self { has_capacity: draft.capacity > 0, ..Self::default() };
-        let keys = draft.placer.parked.iter().map(|(key_hash, parked)| (parked.next, *key_hash));
+        let parked = draft.placer.parked.unchanged();
+        let keys = parked.iter().map(|(key_hash, parked)| (parked.next, *key_hash));
         let mut waiting: Vec<_> = keys.filter(|(_, key_hash)| can_take(draft, *key_hash)).collect();
         waiting.sort_unstable();
 
@@ -107,8 +108,9 @@ impl Sweep {
         if !quipu_failpoint::is_planted("plant.queues.sweep-skips") {
             draft.push(record);
         }
-        if let Some(parked) = draft.placer.parked.get_mut(&record.key_hash) {
+        if let Some(parked) = draft.placer.parked.get_mut(record.key_hash) {
             parked.count = parked.count.saturating_sub(1);
+            parked.since = record.since;
         }
         if !can_take(draft, record.key_hash) {
             self.served.remove(&key);
@@ -141,18 +143,16 @@ fn can_take(draft: &Draft, key_hash: u32) -> bool {
 
 /// The element of [`Sweep::served`] for a key that is parked.
 fn served_key(draft: &Draft, key_hash: u32) -> Option<(Offset, u32)> {
-    let parked = draft.placer.parked.get(&key_hash)?;
+    let parked = draft.placer.parked.get(key_hash)?;
     Some((parked.end.min(draft.placer.position.cursor), key_hash))
 }
 
 /// Moves a key to `next`. At its end, it is no longer parked.
 fn release(draft: &mut Draft, (end, key_hash): (Offset, u32), next: Offset) {
-    let Some(parked) = draft.placer.parked.get_mut(&key_hash) else { return };
+    let Some(parked) = draft.placer.parked.get_mut(key_hash) else { return };
     if next >= end {
-        if parked.is_trimmed {
-            draft.admit.lost += parked.count;
-        }
-        draft.placer.parked.remove(&key_hash);
+        draft.admit.lost += parked.lost();
+        draft.placer.parked.set(key_hash, None);
         draft.changed_keys.insert(key_hash);
     } else if next > parked.next {
         parked.next = next;

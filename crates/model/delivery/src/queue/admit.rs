@@ -6,6 +6,7 @@ use quipu_types::{Offset, Progress, TimestampMs};
 
 use super::Queue;
 use crate::command::{Admit, Admitted, Counted, DueStep, NO_KEY, Reply};
+use crate::counts::Counts;
 use crate::entry::Entry;
 use crate::marker::{Mark, Payload};
 use crate::record::to_seconds;
@@ -46,6 +47,10 @@ impl Queue {
         }
         if let Some(passed) = admit.passed {
             passed.add_to(&mut self.position.delays);
+        }
+        self.ledger.book(admit.balance);
+        if self.position.delays.is_none() {
+            self.restart_counts();
         }
         Reply::Done
     }
@@ -104,6 +109,7 @@ impl Queue {
             let Entry { visible_at: until, bytes, since, deliveries, .. } = entry;
             marks.push((offset, Mark::Postponed { until, bytes, since, deliveries }));
             Delays::of(DueKey { time: until, offset }).add_to(&mut self.position.delays);
+            self.ledger.book(Counts::POSTPONED);
         }
 
         self.raise_version();
@@ -122,6 +128,9 @@ impl Queue {
         } else if let Some(delays) = &mut self.position.delays {
             delays.from = delays.from.max(counted.from);
         }
+
+        self.ledger.correction = counted.correction;
+        self.ledger.is_incomplete = false;
 
         // The due cursor may have counted some of the same records during the census.
         self.lost_delays = self.lost_delays.max(counted.lost_delays);

@@ -192,6 +192,7 @@ impl Queue {
 
     fn raise_epoch(&mut self) {
         self.epoch = self.epoch.wrapping_add(1);
+        self.restart_counts();
         self.raise_version();
     }
 }

@@ -78,6 +78,8 @@ struct History {
     fates: BTreeMap<(QueueId, Offset), Fate>,
     /// The unsettled records that were trimmed.
     lost: BTreeMap<(QueueId, Offset), Fate>,
+    /// The offsets that trims have taken from parked keys.
+    trimmed_parked: u64,
     /// The due times of the cancelled tickets, each with the offset of its last marker.
     cancelled: BTreeMap<TimestampMs, Offset>,
     has_late_copy: bool,
@@ -99,6 +101,7 @@ impl History {
             proposed: Vec::new(),
             fates: BTreeMap::new(),
             lost: BTreeMap::new(),
+            trimmed_parked: 0,
             cancelled: BTreeMap::new(),
             has_late_copy: false,
             seen: BTreeSet::new(),
@@ -430,6 +433,9 @@ impl History {
             start =
                 start.min(self.partition.queue(A).cursor()).min(self.partition.queue(B).cursor());
         }
+        for (_, parked) in self.partition.queue(A).entries.parked_in(..start) {
+            self.trimmed_parked += start.get() - parked.next.get();
+        }
         self.partition.trim(start);
         self.old_index = self.partition.index.clone();
 
@@ -483,11 +489,12 @@ impl History {
 
         if !self.has_resets {
             let reported = self.partition.queue(id).lost();
-            // After a trim, the sweep cannot tell a key's erased records from its trimmed ones.
+            // An erased record counts only in place of a trimmed offset of a parked key.
             let erased = self.fates_of(id, Offset::ZERO).filter(|fate| fate.is_erased);
             let unfound = erased.filter(|fate| fate.key.is_some() && fate.may_arrive()).count();
+            let unfound = self.trimmed_parked.min(unfound as u64);
             let mut lost = self.lost.range((id, Offset::ZERO)..(id, END));
-            assert!(reported <= (lost.clone().count() + unfound) as u64, "a false alarm");
+            assert!(reported <= lost.clone().count() as u64 + unfound, "a false alarm");
             assert!(reported > 0 || !lost.any(|(_, fate)| fate.must_arrive()), "a silent loss");
             self.note("lost", reported > 0);
         }

@@ -13,6 +13,12 @@ fn delay(partition: &mut Partition, ms: i64) -> TimestampMs {
     due
 }
 
+fn summary(partition: &Partition) -> Summary {
+    let mut summary = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
+    summary.add_delays(partition.queue(A), None, partition.now, partition.index.log_start);
+    summary
+}
+
 #[test]
 fn a_late_cancel_fails_even_without_queues_and_a_repeated_one_is_recognised() {
     let mut partition = Partition::new();
@@ -78,14 +84,24 @@ fn a_drop_stays_when_the_queue_is_renamed() {
 }
 
 #[test]
-fn a_trimmed_delay_is_reported_even_if_the_index_was_rebuilt() {
-    let mut partition = Partition::new();
-    partition.now = delay(&mut partition, 10);
-    partition.trim(Offset::new(1));
-    partition.prune(Offset::new(1));
-    partition.admit(A);
-    partition.recount();
-    assert_eq!((partition.queue(A).lost(), partition.queue(A).floor().get()), (1, 1));
+fn trimmed_delays_are_counted_even_if_the_index_was_rebuilt() {
+    // The first delay is settled, and the floor has not followed.
+    for (log_start, lost) in [(1, 0), (3, 2), (4, 3)] {
+        let mut partition = Partition::new();
+        partition.now = [10, 20, 30, 40].map(|ms| delay(&mut partition, ms))[0];
+        partition.admit(A);
+        let first = partition.receive(A, 1).remove(0);
+        partition.settle(A, first, None);
+
+        partition.trim(Offset::new(log_start));
+        partition.prune(Offset::new(log_start));
+        partition.now = partition.after(50);
+        partition.admit(A);
+        assert!(summary(&partition).is_counting);
+        partition.recount();
+        let queue = partition.queue(A);
+        assert_eq!((queue.lost(), queue.floor().get()), (lost, log_start));
+    }
 }
 
 #[test]
@@ -110,8 +126,7 @@ fn the_age_of_a_delayed_record_starts_at_its_due_time() {
     assert_eq!((unadmitted.ready, unadmitted.unsettled_age_ms), (0, 5_000));
     partition.admit(A);
 
-    let mut summary = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
-    summary.add_waiting(partition.finish(partition.census().unwrap()).counts()[&A], partition.now);
+    let summary = summary(&partition);
     assert_eq!((summary.ready, summary.delayed, summary.unsettled_age_ms), (1, 1, 5_000));
 }
 
@@ -134,6 +149,7 @@ fn postponing_keeps_the_deliveries_and_ends_with_the_credit() {
         if let Some(command) = partition.postponement(A) {
             partition.apply(&command);
         }
+        assert_eq!(summary(&partition).retrying, 100);
         partition.now = partition.after(3_600_000);
     }
     // The records pay for eight markers, and those markers pay for a smaller ninth.
@@ -141,16 +157,86 @@ fn postponing_keeps_the_deliveries_and_ends_with_the_credit() {
 }
 
 #[test]
-fn a_count_is_outdated_if_it_is_old_and_far_behind_the_cursor() {
+fn counts_follow_admissions_and_a_late_or_repeated_census_corrects_them() {
     let mut partition = Partition::new();
-    delay(&mut partition, 100_000);
-    let waiting = partition.finish(partition.census().unwrap()).counts()[&A];
+    let [first, cancelled, _] = [10, 20, 30].map(|ms| delay(&mut partition, ms));
+    assert_eq!(summary(&partition).delayed, 3);
 
-    for (offsets, ms, is_outdated) in [(9, 60_000, false), (5_000, 9, false), (5_000, 60_000, true)]
-    {
-        let cursor = partition.end().plus(offsets);
-        assert_eq!(waiting.is_outdated(cursor, partition.after(ms)), is_outdated);
+    partition.apply(&partition.cancel(cancelled));
+    let census = partition.census().unwrap();
+    delay(&mut partition, 15);
+    partition.now = first;
+    delay(&mut partition, 50);
+    let command = partition.finish(census).command().unwrap();
+    for _ in 0..2 {
+        partition.apply(&command);
+        assert_eq!(summary(&partition).delayed, 3);
     }
+
+    partition.apply(&Command::Reset { queue: A, epoch: 0, now: first, to: Offset::new(3) });
+    partition.admit(A);
+    assert!(summary(&partition).is_counting && partition.census().unwrap().is_urgent());
+    partition.recount();
+    assert_eq!((summary(&partition).delayed, summary(&partition).is_counting), (3, false));
+}
+
+#[test]
+fn a_census_ends_although_delays_arrive_faster_than_it_reads() {
+    let mut partition = Partition::new();
+    let due = Some(delay(&mut partition, 10));
+    let mut census = partition.census().unwrap();
+    for _ in 0..2_000 {
+        partition.publish(Event { due, ..Event::default() });
+    }
+    assert_eq!(partition.step(&mut census, &partition.index, 0), Ok(()));
+}
+
+#[test]
+fn an_ack_calls_for_a_census_only_if_it_releases_the_floor() {
+    let mut partition = Partition::new();
+    partition.now = [10, 10, 90].map(|ms| delay(&mut partition, ms))[0];
+    partition.admit(A);
+    let basis = partition.queues.census_basis(partition.log());
+    let census = partition.finish(partition.census().unwrap());
+
+    for delivery in partition.receive(A, 2).into_iter().rev() {
+        assert!(!census.is_floor_released(&partition.queues));
+        partition.settle(A, delivery, None);
+    }
+    assert!(census.is_floor_released(&partition.queues));
+    assert_eq!(partition.queues.census_basis(partition.log()), basis);
+}
+
+#[test]
+fn the_preview_of_a_purge_keeps_the_delays_of_the_backlog() {
+    let mut partition = Partition::new();
+    let later = delay(&mut partition, 10);
+    for due in [None, Some(partition.now), Some(later)] {
+        partition.publish(Event { due, ..Event::default() });
+    }
+    let subject = partition.subject(A);
+    let count =
+        partition.queues.purge_count(subject, partition.now, partition.log(), None).unwrap();
+    assert!(count.preview().is_counting);
+    let preview = partition.finish(count).preview();
+    assert_eq!((preview.due, preview.delayed, preview.is_counting), (2, 2, false));
+}
+
+#[test]
+fn a_parked_key_without_entries_has_an_age_and_loses_no_more_than_was_trimmed() {
+    let mut partition = Partition::new();
+    partition.queues.bounds.per_key = 1;
+    let offsets = [Event { key: Some(1), ..Event::default() }; 4].map(|it| partition.publish(it));
+    partition.admit(A);
+    let first = partition.receive(A, 1).remove(0);
+    partition.settle(A, first, None);
+    partition.now = partition.after(5_000);
+    assert_eq!(summary(&partition).unsettled_age_ms, 5_000);
+
+    partition.trim(offsets[2]);
+    partition.erase(offsets[2]);
+    partition.admit(A);
+    assert_eq!(partition.queue(A).lost(), 1);
 }
 
 #[test]

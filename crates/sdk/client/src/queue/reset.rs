@@ -29,7 +29,7 @@ pub struct PurgePreview {
     pub dropped: u64,
     /// The number of delayed records to keep.
     pub kept: u64,
-    /// The leader has not counted the delays yet, so both numbers may be too low.
+    /// The leader has not counted the delays yet, so both numbers may be far off.
     pub is_counting: bool,
     end_offset: u64,
     due_by_ms: i64,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_delivery::{Job, Need, Reply, Slot, Subject, Summary, marker_rows, record_row};
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
-use quipu_types::queue::QueueRecord;
+use quipu_types::queue::{PurgePreview, QueueRecord};
 use quipu_types::record::Record;
 use quipu_types::{Offset, Progress, QueueId, TimestampMs};
 
@@ -48,12 +48,22 @@ impl Partition {
         }
     }
 
-    /// It includes the delays as the last census has counted them.
     pub(crate) fn summary(&self, id: QueueId, now: TimestampMs) -> Option<Summary> {
         let end = Offset::new(self.high_watermark);
         let mut summary = self.queues.describe(id, now, end, SHARD_CAPACITY)?;
-        summary.add_waiting(self.waiting.get(&id).copied().unwrap_or_default(), now);
+        let waiting = self.waiting.get(&id).copied();
+        summary.add_delays(self.queues.get(id)?, waiting, now, Offset::new(self.log_start));
         Some(summary)
+    }
+
+    pub(crate) fn preview_purge(
+        &mut self,
+        queue: Subject<'_>,
+        now: TimestampMs,
+    ) -> Option<PurgePreview> {
+        let waiting = self.waiting.get(&queue.id).copied();
+        let count = self.queues.purge_count(queue, now, self.progress(), waiting)?;
+        Some(self.finish(count).preview())
     }
 
     /// Runs a job to its end.

@@ -1,6 +1,6 @@
 //! The calls with which an operator lists, changes, replays and discards the records of a queue.
 
-use quipu_delivery::{Command, Reply, Rules, Summary};
+use quipu_delivery::{Command, Reply, Rules};
 use quipu_proto::v1;
 use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
 use quipu_types::queue::{Purge, PurgePreview};
@@ -105,10 +105,7 @@ pub(crate) fn purge(
 fn preview_purge(state: &mut State, request: v1::PurgeQueueRequest) -> Result<PurgePreview> {
     state.take_census();
     let now = state.clock.now();
-    let (partition, queue) = find_in(state, &request.queue.unwrap_or_default(), request.partition)?;
-    let Summary { backlog, ready, locked, retrying, blocked, delayed, .. } =
-        partition.summary(queue.id, now).expect(SYNCED);
-    let end = Offset::new(partition.high_watermark());
-    let due = backlog + ready + locked + retrying + blocked;
-    Ok(PurgePreview { end, now, due, delayed, is_counting: false })
+    let reference = request.queue.unwrap_or_default();
+    let (partition, queue) = find_in(state, &reference, request.partition)?;
+    Ok(partition.preview_purge(subject(&reference.name, &queue), now).expect(SYNCED))
 }

@@ -262,7 +262,7 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         oldest_ready_ms: summary.oldest_ready_ms,
         unsettled_age_ms: summary.unsettled_age_ms,
         parked_keys: summary.parked_keys,
-        is_counting: description.is_counting,
+        is_counting: summary.is_counting,
         is_loss_recent: description.is_loss_recent,
         idle_ms: idle.map(millis),
         oldest: oldest.collect(),
