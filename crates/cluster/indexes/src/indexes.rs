@@ -1,7 +1,7 @@
 //! The state that the task and the calls of this crate share.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use quipu_kv::IndexLocation;
@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use crate::database::Database;
 use crate::error::{IndexError, Result};
 use crate::kind::{IndexId, Kind};
+use crate::lookups::Lookups;
 use crate::pacer::Pacer;
 
 /// Maximum number of blocking threads that lookups use, so that they do not delay
@@ -36,6 +37,7 @@ pub struct Indexes {
     /// Has every index that a call has used since the last cleanup.
     pub(crate) partition_threads: Mutex<BTreeMap<IndexId, Arc<Semaphore>>>,
     threads: Arc<Semaphore>,
+    lookups: Mutex<BTreeMap<IndexId, Weak<Lookups>>>,
     pub(crate) rebuilds: Semaphore,
     pub(crate) census_pacer: Pacer,
     repair: OnceLock<Repair>,
@@ -51,6 +53,7 @@ impl Indexes {
             health: Mutex::default(),
             partition_threads: Mutex::default(),
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            lookups: Mutex::default(),
             rebuilds: Semaphore::new(REBUILDS_MAX),
             census_pacer: Pacer::new(node.clock.clone()),
             repair: OnceLock::new(),
@@ -98,6 +101,32 @@ impl Indexes {
             self.repair_if_damaged(partition, error);
         }
         result
+    }
+
+    /// Like [`Self::run_job`], for a short job that holds the lock of its index throughout. Such
+    /// jobs cannot run in parallel, so those that wait share one thread.
+    pub async fn run_lookup<T: Send + 'static>(
+        self: &Arc<Self>,
+        kind: Kind,
+        partition: PartitionId,
+        job: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let indexes = Arc::clone(self);
+        let lookups = self.lookups_of((kind, partition));
+        let result = lookups.run(&self.threads, move || job(&indexes)).await;
+        let result = result.map_err(|_| RouteError::Stopping)?;
+        result.inspect_err(|error| self.repair_if_damaged(partition, error))
+    }
+
+    fn lookups_of(&self, id: IndexId) -> Arc<Lookups> {
+        let mut by_index = self.lookups.lock();
+        if let Some(lookups) = by_index.get(&id).and_then(Weak::upgrade) {
+            return lookups;
+        }
+        by_index.retain(|_, lookups| lookups.strong_count() > 0);
+        let lookups = Arc::<Lookups>::default();
+        by_index.insert(id, Arc::downgrade(&lookups));
+        lookups
     }
 
     fn threads_of(&self, id: IndexId) -> Arc<Semaphore> {

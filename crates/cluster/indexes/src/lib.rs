@@ -17,6 +17,7 @@ mod index;
 mod indexer;
 mod indexes;
 mod kind;
+mod lookups;
 mod metrics;
 mod pacer;
 mod row;

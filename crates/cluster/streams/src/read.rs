@@ -76,6 +76,10 @@ impl Streams {
         bytes_max: usize,
         deadline: Deadline,
     ) -> Result<(Page, usize), StreamsError> {
+        // Without events, the log is not read, so no job is needed.
+        if located.events.is_empty() {
+            return self.read_log(&located, bytes_max);
+        }
         self.run_job(located.handle.id(), deadline, move |streams| {
             streams.read_log(&located, bytes_max)
         })

@@ -123,17 +123,19 @@ impl Streams {
         let partition = route.partition;
         let route = route.clone();
         let clock = &self.node.clock;
-        let attempt = Arc::new(move |streams: &Self| -> Result<T, StreamsError> {
-            streams.indexes.streams(&route, |rows, handle| split_index_error(find(rows, handle)))?
+        let attempt = Arc::new(move |indexes: &Indexes| {
+            indexes.streams(&route, |rows, handle| split_index_error(find(rows, handle)))
         });
 
         // The wait ends before the deadline, so that the caller learns the cause.
         let wait = Deadline::after(clock, INDEXING_TIMEOUT.min(deadline.remaining(clock) / 2));
         loop {
             let attempt = Arc::clone(&attempt);
-            match self.run_job(partition, deadline, move |streams| attempt(streams)).await {
-                Err(StreamsError::Index(IndexError::Indexing { .. })) if !wait.is_past(clock) => {}
-                result => return result,
+            let job = move |indexes: &Indexes| attempt(indexes);
+            let running = self.indexes.run_lookup(Kind::Streams, partition, job);
+            match deadline.timeout(clock, running).await.map_err(|_| StreamsError::Deadline)? {
+                Err(IndexError::Indexing { .. }) if !wait.is_past(clock) => {}
+                result => return result?,
             }
         }
     }
