@@ -72,6 +72,17 @@ impl From<Appended> for v1::AppendStreamResponse {
     }
 }
 
+impl v1::AppendEachResponse {
+    /// The response with the result of one append.
+    #[must_use]
+    pub fn new(request_id: u64, result: Result<v1::AppendStreamResponse, v1::Error>) -> Self {
+        match result {
+            Ok(appended) => Self { request_id, appended: Some(appended), error: None },
+            Err(error) => Self { request_id, appended: None, error: Some(error) },
+        }
+    }
+}
+
 impl From<Page> for v1::ReadStreamResponse {
     fn from(Page { events, head, now }: Page) -> Self {
         let events =

@@ -53,6 +53,8 @@ pub const SHARD_QUEUE_BYTES_MAX: usize = 32 << 20;
 pub const NODE_REQUEST_BYTES_MAX: usize = 256 << 20;
 /// Maximum number of in-flight produce requests per connection.
 pub const CONNECTION_PRODUCE_IN_FLIGHT_MAX: usize = 64;
+/// Maximum number of appends of one `AppendEach` call that a node executes concurrently.
+pub const CALL_APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// Number of batches remembered per producer for deduplication (KIP-98). This is therefore also the
 /// maximum number of batches that a producer may have in flight per partition. See
 /// `docs/adr/2026-11-23-thirty-two-batches-on-their-way.md`.

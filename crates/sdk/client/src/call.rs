@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_proto::{Encoding, Rpc, v1};
 use quipu_types::{Effect, ErrorCode, NodeId, Retry};
@@ -22,7 +23,7 @@ use crate::error::TimeoutError;
 use crate::liveness::Liveness;
 use crate::shared::Shared;
 use crate::transport::Channel;
-use crate::{Error, backoff, refresh};
+use crate::{Error, appends, backoff, refresh};
 
 /// If a server is silent for this long, a repeatable call is retried on the next server.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -490,7 +491,11 @@ fn exchange(
 ) -> BoxFuture<'static, Result<Bytes, Status>> {
     Box::pin(async move {
         let liveness = Liveness::new();
-        let call = channels::send_bytes(liveness.observe(channel.clone()), path, request);
+        let call = if path == v1::AppendStreamRequest::PATH {
+            appends::send(channel.clone(), request).boxed()
+        } else {
+            channels::send_bytes(liveness.observe(channel.clone()), path, request)
+        };
         let lost = async {
             match timeouts.silence {
                 Some(silence_max) => liveness.lost(channel, silence_max).await,

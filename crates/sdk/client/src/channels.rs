@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::log_client::LogClient;
+use quipu_proto::v1::streams_client::StreamsClient;
 use quipu_proto::{BytesCodec, Encoding, Rpc, v1};
 use quipu_types::limits::{GRPC_MESSAGE_BYTES_MAX, QUEUE_WAIT_MS_MAX};
 use quipu_types::{NodeId, TimestampMs};
@@ -240,6 +241,10 @@ pub(crate) fn log_service(channel: Channel) -> LogClient<Channel> {
 
 pub(crate) fn groups_service(channel: Channel) -> GroupsClient<Channel> {
     with_limits!(GroupsClient::new(channel))
+}
+
+pub(crate) fn streams_service(channel: Channel) -> StreamsClient<Channel> {
+    with_limits!(StreamsClient::new(channel))
 }
 
 /// Makes one unary call.

@@ -10,7 +10,7 @@
 //!   Store larger blobs elsewhere and send a reference.
 //! - Tasks: one that refreshes metadata, one per producer and per reader that owns its state, two
 //!   per consumer (membership, fetching), one per stream to a node. They stop when their handle is
-//!   dropped or closed.
+//!   dropped or closed. A call that appends share has a task, which ends with the call.
 //! - Invariants: records of one partition are stored in the order in which they were enqueued; a
 //!   retry of an idempotent producer never stores a duplicate; every [`Error`] reports whether the
 //!   operation may have taken effect and what to do next.
@@ -30,6 +30,7 @@
 
 mod address;
 mod admin;
+mod appends;
 mod backoff;
 mod cache;
 mod call;

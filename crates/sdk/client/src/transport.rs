@@ -20,6 +20,7 @@ use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::Endpoint;
 
+use crate::appends::Appends;
 use crate::liveness::Probes;
 use crate::security::Protection;
 
@@ -67,12 +68,13 @@ type Calling = BoxFuture<'static, Result<Response<Body>, Status>>;
 pub struct Channel {
     call: Arc<dyn Fn(Request<Body>) -> Calling + Send + Sync>,
     pub(crate) probes: Arc<Probes>,
+    pub(crate) appends: Arc<Appends>,
 }
 
 impl Channel {
     /// A connection that passes each request to `call`.
     pub fn new(call: impl Fn(Request<Body>) -> Calling + Send + Sync + 'static) -> Self {
-        Self { call: Arc::new(call), probes: Arc::default() }
+        Self { call: Arc::new(call), probes: Arc::default(), appends: Arc::default() }
     }
 }
 

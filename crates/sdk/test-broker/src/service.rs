@@ -72,6 +72,7 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Queues/Purge" => call.unary(queues::revise::purge),
         "Queues/WaitSettled" => call.unary_async(queues::records::wait_settled),
         "Streams/Append" => call.unary(streams::append),
+        "Streams/AppendEach" => call.streaming(streams::append_each),
         "Streams/Read" => call.unary(streams::read),
         "Streams/Delete" => call.unary(streams::delete),
         "Schemas/RegisterSchema" => call.unary(|state, request| state.registry.register(request)),

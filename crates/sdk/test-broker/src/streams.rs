@@ -1,15 +1,20 @@
 //! The service `Streams`.
 
+use std::sync::Arc;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use quipu_proto::v1;
 use quipu_types::record::Record;
 use quipu_types::stream::{
     Appended, Entry, Head, Page, StreamError, Write, check_place, page_bytes_max,
 };
 use quipu_types::{ErrorCode, Offset};
+use tonic::{Status, Streaming};
 
 use crate::produce::{check_limits, invalid_delays};
 use crate::refusal::{Refusal, Result};
-use crate::state::State;
+use crate::state::{Shared, State};
 use crate::topics::{Topic, parse_id};
 
 pub(crate) fn append(
@@ -18,6 +23,18 @@ pub(crate) fn append(
 ) -> Result<v1::AppendStreamResponse> {
     let stream = request.stream.clone().unwrap_or_default();
     Ok(write(state, &stream, &request.try_into()?)?.into())
+}
+
+pub(crate) fn append_each(
+    shared: Arc<Shared>,
+    requests: Streaming<v1::AppendEachRequest>,
+) -> BoxStream<'static, std::result::Result<v1::AppendEachResponse, Status>> {
+    let respond = move |request: v1::AppendEachRequest| {
+        let write = request.append.unwrap_or_default();
+        let result = shared.change(|state| append(state, write));
+        v1::AppendEachResponse::new(request.request_id, result.map_err(v1::Error::from))
+    };
+    requests.map_ok(respond).boxed()
 }
 
 pub(crate) fn delete(

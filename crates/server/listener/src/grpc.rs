@@ -6,6 +6,7 @@
 
 mod access;
 mod announcements;
+mod append_each;
 mod backup;
 mod call;
 mod cluster;

@@ -27,7 +27,7 @@ pub fn describe() {
     gauge!(MEMORY_RATIO).set(0.0);
 
     describe_counter!(REFUSED, Unit::Count, "Requests refused as a whole, by error.");
-    for api in ["produce", "fetch", "join"] {
+    for api in ["produce", "fetch", "join", "append_each"] {
         gauge!(STREAMS, "api" => api).set(0.0);
     }
     for error in Refusal::CODES {

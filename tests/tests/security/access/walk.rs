@@ -151,7 +151,9 @@ fn of_queues(queue: &v1::QueueRef) -> Vec<Probe> {
 
 /// The topic is no store, which only a caller with the permission learns.
 fn of_streams(stream: &v1::StreamRef) -> Vec<Probe> {
+    let append = Some(requests::append(stream, &["1"]));
     vec![
+        guarded(&["publish:fees"], v1::AppendEachRequest { request_id: 0, append }),
         guarded(&["publish:fees"], requests::append(stream, &["1"])),
         guarded(&["subscribe:fees"], requests::read_stream(stream)),
         guarded(&["delete:fees"], requests::delete_stream(stream)),
@@ -382,10 +384,11 @@ impl Probe {
 /// Checks that every method has left an audit record, unless it is known to administer nothing.
 async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
     const READS: [&str; 7] = ["Wait", "List", "Describe", "Get", "Fetch", "LookUp", "WhoAmI"];
-    const OTHERS: [&str; 19] = [
+    const OTHERS: &[&str] = &[
         "Add",
         "Announce",
         "Append",
+        "AppendEach",
         "CheckSchema",
         "CommitOffsets",
         "End",

@@ -106,6 +106,7 @@ suite! {
     streams: [
         an_append_is_stored_only_if_the_stream_is_as_expected,
         a_stream_stores_each_id_once,
+        concurrent_appends_each_get_their_own_result,
         a_long_stream_is_read_in_pages,
         a_deleted_stream_stays_in_its_topic,
         trimmed_history_is_reported_until_the_stream_no_longer_exists,

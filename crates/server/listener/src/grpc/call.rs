@@ -50,6 +50,11 @@ pub(super) struct Call {
 }
 
 impl Call {
+    /// A call that is neither a long poll nor counts as a fetch.
+    pub(super) fn new(caller: Caller, deadline: Deadline) -> Self {
+        Self { caller, deadline, fetch_quota: None, reservation: Arc::default() }
+    }
+
     /// The client's quota of fetch memory. A method that is neither a long poll nor counts as a
     /// fetch has none, and gets a quota that only the node's total limits.
     pub(super) fn fetch_quota(&self) -> FetchQuota {
@@ -81,6 +86,10 @@ impl<E: OperationError + 'static> From<E> for Failure {
 }
 
 impl Failure {
+    pub(super) fn into_error(self) -> v1::Error {
+        *self.error
+    }
+
     /// Puts the error into a response. A [`Refusal`], and the error of a method whose response has no
     /// field for it, end the call with a gRPC status instead.
     fn into_response<Q: Rpc>(self) -> Handled<Q::Response> {

@@ -19,6 +19,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::config::STREAM_RESPONSES_MAX;
+
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +42,8 @@ pub(crate) trait Pipeline: Send + 'static {
     type Response: Send + 'static;
     /// Maximum number of in-flight requests.
     const IN_FLIGHT_MAX: usize;
+    /// Maximum number of responses that wait for the connection.
+    const RESPONSES_MAX: usize = STREAM_RESPONSES_MAX;
 
     /// Admits a request. The next request is read only after this future completes.
     fn admit(&self, request: Self::Request) -> BoxFuture<'static, PendingResponse<Self::Response>>;

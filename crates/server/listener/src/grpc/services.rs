@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::append_each::AppendPipeline;
 use super::context::Context;
 use super::fetch::FetchPipeline;
 use super::methods::Methods;
@@ -23,13 +24,12 @@ use super::{
     metadata, names, nodes, policies, queues, quotas, restore, schemas, search, streams, summary,
     topics, transactions,
 };
-use crate::config::STREAM_RESPONSES_MAX;
 use crate::metrics::StreamCount;
 
 /// The handlers of all methods.
 pub(super) fn methods() -> Methods {
     let mut methods = Methods::default();
-    methods.streaming(produce).streaming(fetch).streaming(join);
+    methods.streaming(produce).streaming(fetch).streaming(join).streaming(append_each);
     methods.unary(init_producer::handle).unary(list_offsets::handle).unary(restore::handle);
     methods.unary(metadata::handle).unary(search::handle).unary(summary::handle);
 
@@ -60,7 +60,7 @@ fn start<P: Pipeline>(
 where
     P::Request: Message,
 {
-    let (responses, receiver) = mpsc::channel(STREAM_RESPONSES_MAX);
+    let (responses, receiver) = mpsc::channel(P::RESPONSES_MAX);
     let stopping = context.tasks.token();
     let caller = context.caller.clone();
 
@@ -89,6 +89,15 @@ fn produce(
     let pipeline = ProducePipeline::new(context.clone());
     let usage = |request: &v1::ProduceRequest| Usage::Publish(request.encoded_len());
     Response::new(start("produce", context, pipeline, request.into_inner(), usage))
+}
+
+fn append_each(
+    context: &Context,
+    request: Request<Streaming<v1::AppendEachRequest>>,
+) -> Response<ReceiverStream<Result<v1::AppendEachResponse, Status>>> {
+    let pipeline = AppendPipeline { context: context.clone() };
+    let usage = |request: &v1::AppendEachRequest| Usage::Publish(request.encoded_len());
+    Response::new(start("append_each", context, pipeline, request.into_inner(), usage))
 }
 
 fn fetch(

@@ -13,7 +13,10 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(append).unary(read).unary(delete);
 }
 
-async fn append(call: Call, request: v1::AppendStreamRequest) -> Handled<v1::AppendStreamResponse> {
+pub(super) async fn append(
+    call: Call,
+    request: v1::AppendStreamRequest,
+) -> Handled<v1::AppendStreamResponse> {
     let partition = parse_partition(request.stream.as_ref())?;
     let write = request.try_into()?;
     Ok(call.caller.write_stream(partition, write, call.deadline).await?.into())

@@ -78,6 +78,28 @@ pub(super) async fn a_stream_stores_each_id_once(it: &Fixture) -> Result<()> {
     Ok(())
 }
 
+pub(super) async fn concurrent_appends_each_get_their_own_result(it: &Fixture) -> Result<()> {
+    it.create_store().await?;
+    it.append(NoStream, &["a"]).await?;
+    let append = |number: usize| async move {
+        let (expected, events) = match number % 3 {
+            0 => (NoStream, vec![it.record("a"); number]),
+            1 => (Exists, vec![it.record("a")]),
+            _ => (Any, vec![it.event("")]),
+        };
+        it.client.streams().append(&it.topic, &number.to_string(), expected, events).await
+    };
+    let results = futures::future::join_all((1..=90).map(append)).await;
+    for (number, result) in (1_u64..).zip(results) {
+        match number % 3 {
+            0 => assert_eq!(result?.last_revision, number),
+            1 => assert_fails(result, ErrorCode::StreamConflict),
+            _ => assert_fails(result, ErrorCode::InvalidAppend),
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn a_long_stream_is_read_in_pages(it: &Fixture) -> Result<()> {
     it.create_store().await?;
     let (streams, store) = (it.client.streams(), &it.topic);
