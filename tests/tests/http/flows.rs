@@ -98,7 +98,7 @@ pub(super) async fn a_stream_is_the_same_in_the_command_and_in_the_timeline(
         stream read stays b => 3 no stream";
     check(&operator, lines).await?;
 
-    // A redriven copy is in the topic, but neither in its stream nor in a replay by tenant.
+    // A redriven copy reaches the groups that it is for, and no other reader.
     let service =
         Service::new(&Bus::new(plain.client.clone())).group("wards").start_at(Start::Earliest);
     let service =
@@ -109,9 +109,18 @@ pub(super) async fn a_stream_is_the_same_in_the_command_and_in_the_timeline(
     });
     Box::pin(service.dead_letters("stays.dlq").run_until(failed)).await?;
     check(&operator, "dlq redrive stays.dlq --for-all => 0 redriven 4").await?;
-    ensure!(read_all(&plain.client, "stays").await?.len() == 8);
+    ensure!(read_all(&plain.client, "stays").await?.len() == 4);
+    let curl = plain.at(2);
+    for (response, count) in [
+        (curl.get("/v1/topics/stays/records").await?, 4),
+        (curl.post("/v1/groups/beds/receive?topic=stays&from=start", "").await?, 8),
+    ] {
+        let page = response.json(200)?;
+        ensure!(page["records"].as_array().map(Vec::len) == Some(count), "{page}");
+    }
     for (command, values) in [
         ("stream read stays a", "[1][2][3][4]"),
+        ("replay stays", "[1][2][3][4]"),
         ("replay stays --tenant north --type In,Out", "[1][2]"),
         ("replay stays --type Out", "[3][4]"),
     ] {

@@ -177,7 +177,7 @@ class EventStore:
                     return 0
                 raise
             for event in map(Event, page["records"]):
-                if event.headers.keys() & {"quipu-deleted", "quipu-redrive-count"}:
+                if "quipu-deleted" in event.headers:
                     continue
                 is_own = tenant_id is None or event.tenant_id == text(tenant_id)
                 if is_own and (types is None or event.event_type in types):

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use axum::http::StatusCode;
-use quipu_client::{End, ErrorCode, Record, Start, framework};
+use quipu_client::{Copies, End, ErrorCode, Record, Start, framework};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::extent::{Extent, PARTITIONS_MAX};
 use quipu_insight::filter::{Filter, TERMS_MAX};
@@ -43,7 +43,7 @@ fn parse_position(text: &str) -> Option<Position> {
 pub(crate) async fn record(viewer: &Viewer) -> Result<Record> {
     let Position { topic, partition, offset } =
         viewer.text("at").parse().map_err(|why| Problem::invalid("at", why))?;
-    let extent = Extent::of(viewer.client(), &topic, &[partition]).await?;
+    let extent = Extent::of(viewer.client(), &topic, &[partition]).await?.with_copies(Copies::All);
     let retained = &extent.ranges[&partition];
     if retained.contains(&offset) {
         let (mut records, _) = extent.read(partition, offset..offset + 1, 1).await?;

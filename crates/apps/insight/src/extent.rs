@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
-    Client, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
+    Client, Copies, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
 };
 
 /// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
@@ -78,6 +78,7 @@ pub struct Extent {
     pub topic: Arc<str>,
     pub id: TopicId,
     pub ranges: BTreeMap<u32, Range<u64>>,
+    pub copies: Copies,
 }
 
 impl Extent {
@@ -105,7 +106,14 @@ impl Extent {
             topic: metadata.name.clone(),
             id: metadata.id,
             ranges: ranges.collect(),
+            copies: Copies::None,
         })
+    }
+
+    /// Also reads these redriven copies, if the topic is a store.
+    #[must_use]
+    pub fn with_copies(self, copies: Copies) -> Self {
+        Self { copies, ..self }
     }
 
     pub fn starts(&self) -> Cursor {
@@ -258,6 +266,7 @@ impl Extent {
             .client
             .reader(&self.topic)
             .partitions([partition])
+            .copies(self.copies.clone())
             .give_up_after(LEADER_TIMEOUT)
             .from(Start::Offset(range.start))
             .until(End::Offset(range.end))

@@ -66,6 +66,20 @@ pub fn origin_topic(origin: &str) -> &str {
     origin.split_once('/').map_or(origin, |(topic, _)| topic)
 }
 
+/// The topic, the partition and the offset in an [`origin`].
+#[must_use]
+pub fn parse_origin(origin: &str) -> Option<(&str, u32, u64)> {
+    let (topic, position) = origin.split_once('/')?;
+    let (partition, offset) = position.split_once('@')?;
+    // No offset is above `i64::MAX`.
+    let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
+    Some((topic, partition.parse().ok()?, offset))
+}
+
+/// Where a redriven event was first stored, as `topic/partition@offset`. It is set at the first
+/// redrive, and is kept by later dead letters and redrives.
+pub const REDRIVE_ORIGIN: &str = "quipu-redrive-origin";
+
 /// The header that counts how often an event has been redriven.
 pub const REDRIVE_COUNT: &str = "quipu-redrive-count";
 

@@ -16,6 +16,7 @@ use futures::{Stream, StreamExt};
 use quipu_types::PartitionId;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::copies::Copies;
 use crate::error::OffsetOutOfRange;
 use crate::metrics::{self, LastPoll};
 use crate::position::{End, Start};
@@ -90,6 +91,7 @@ pub struct Consumer {
     state: watch::Receiver<ConsumerState>,
     last_poll: LastPoll,
     cursor: Option<Cursor>,
+    copies: Copies,
     turns: Turns,
     /// Messages that are delivered again before any other: see [`Self::nack`].
     nacked: VecDeque<Message>,
@@ -112,6 +114,7 @@ impl Consumer {
         Self {
             client,
             last_poll,
+            copies: Copies::ForGroup(Arc::clone(&config.group)),
             config,
             table,
             member_id,
@@ -325,7 +328,7 @@ impl Consumer {
         let cursor = self.cursor.as_mut()?;
         let id = cursor.chunk.id;
         let generation = cursor.chunk.generation;
-        match cursor.next() {
+        match cursor.find(|item| !item.as_ref().is_ok_and(|record| self.copies.skips(record))) {
             Some(Ok(record)) => {
                 let Some(handle) = self.hand_out(id, generation, record.offset) else {
                     self.cursor = None;

@@ -40,6 +40,7 @@ mod clock;
 mod cluster_view;
 mod consumer;
 mod convert;
+mod copies;
 mod error;
 mod first_use;
 #[doc(hidden)]
@@ -92,6 +93,7 @@ pub use consumer::{
     Rebalance, StartAt,
 };
 pub use convert::{IntoName, IntoPayload};
+pub use copies::Copies;
 pub use error::{
     AckError, ConnectError, Corrupt, Error, NoPosition, OffsetOutOfRange, ProcessingTimeout,
     RunError, ServerError, StepError, TimeoutError, TooLarge, TransportError, TransportErrorKind,

@@ -16,6 +16,7 @@ use quipu_types::limits::FETCH_RESPONSE_BYTES_MAX;
 use quipu_types::{NodeId, PartitionId, PartitionIndex};
 
 use crate::cluster_view::Topic;
+use crate::copies::Copies;
 use crate::position::{End, Start};
 use crate::record::Record;
 use crate::shared::Shared;
@@ -62,6 +63,7 @@ use plan::{Plan, PlannedPartition};
 pub struct Reader {
     output: Arc<Output>,
     cursor: Option<Cursor>,
+    copies: Copies,
     turns: Turns,
     plan: Arc<Plan>,
     /// Next offsets of the partitions from which records have been returned.
@@ -95,6 +97,7 @@ pub struct ReaderBuilder {
     end: End,
     partitions: Vec<u32>,
     start_offsets: BTreeMap<u32, u64>,
+    copies: Copies,
     config: Config,
 }
 
@@ -119,6 +122,7 @@ impl ReaderBuilder {
             end: End::Never,
             partitions: Vec::new(),
             start_offsets: BTreeMap::new(),
+            copies: Copies::None,
             config: Config {
                 buffer_bytes: 32 << 20,
                 fetch_bytes: 4 << 20,
@@ -152,6 +156,11 @@ impl ReaderBuilder {
     /// [`Self::from`].
     pub fn start_offsets(self, offsets: impl IntoIterator<Item = (u32, u64)>) -> Self {
         Self { start_offsets: offsets.into_iter().collect(), ..self }
+    }
+
+    /// Which redriven copies to return if the topic is a store. The default is none.
+    pub fn copies(self, copies: Copies) -> Self {
+        Self { copies, ..self }
     }
 
     /// Fetching pauses while this many fetched bytes are unread. Defaults to 32 MiB.
@@ -213,7 +222,15 @@ impl ReaderBuilder {
         bounds.extend(unresolved.keys().map(|index| (*index, None)));
         let is_growing = self.partitions.is_empty() && self.end == End::Never;
         let remaining_search = Search::new(&self.client, &topic, unresolved);
-        Ok(Reader::start(&self.client, &topic, bounds, is_growing, remaining_search, self.config))
+        Ok(Reader::start(
+            &self.client,
+            &topic,
+            bounds,
+            is_growing,
+            remaining_search,
+            self.config,
+            self.copies,
+        ))
     }
 
     /// Returns the offset at which each partition would start, without reading any records.
@@ -262,6 +279,7 @@ impl Reader {
         is_growing: bool,
         remaining_search: Search,
         config: Config,
+        copies: Copies,
     ) -> Self {
         let output = Arc::new(Output::new());
         let partitions = bounds.into_iter().map(|(index, bounds)| {
@@ -291,6 +309,7 @@ impl Reader {
             }),
             output,
             cursor: None,
+            copies,
             turns: Turns::default(),
             has_ended: false,
         }
@@ -302,8 +321,8 @@ impl Reader {
         StreamExt::next(self).await
     }
 
-    /// The position of each partition: the offset after the last record returned. Partitions whose
-    /// start is not yet known are omitted.
+    /// The position of each partition: the offset after the last record returned or skipped.
+    /// Partitions whose start is not yet known are omitted.
     #[must_use]
     pub fn positions(&self) -> BTreeMap<u32, u64> {
         let mut positions = self.positions.clone();
@@ -360,6 +379,10 @@ impl Stream for Reader {
         while !self.has_ended {
             if let Some(cursor) = &mut self.cursor {
                 match cursor.next() {
+                    Some(Ok(record)) if self.copies.skips(&record) => {
+                        self.positions.insert(record.partition, record.offset + 1);
+                        continue;
+                    }
                     Some(Ok(record)) => {
                         budget.made_progress();
                         return Poll::Ready(Some(Ok(self.hand_out(record))));

@@ -168,9 +168,13 @@ impl Record {
     /// mark of a deletion.
     #[must_use]
     pub fn is_stream_event(&self) -> bool {
-        self.revision().is_some()
-            && self.header(REDRIVE_COUNT).is_none()
-            && self.header(DELETED_HEADER).is_none()
+        self.revision().is_some() && self.header(DELETED_HEADER).is_none()
+    }
+
+    /// Whether the event has been redriven. In a store, such a copy has no revision and no author.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        self.header(REDRIVE_COUNT).is_some()
     }
 
     /// When the event originally occurred. This is its timestamp, except for a redriven dead

@@ -335,25 +335,7 @@ impl DeadLetters {
         else {
             return Ok(None);
         };
-
-        let event = async {
-            if partition >= framework::topic(&self.client, topic).await?.partitions() {
-                return Ok(None);
-            }
-            let replay =
-                self.client.replay(topic).partitions([partition]).fetch_bytes(ONE_BATCH_BYTES);
-            // Keep the replay's default end, instead of ending after `offset`. A topic that was
-            // created again may not have reached that offset, and the reader would wait for it.
-            let mut reader =
-                replay.from(Start::Offset(offset)).buffer_bytes(ONE_BATCH_BYTES).open().await?;
-            let first = reader.next().await.transpose();
-            first.map(|first| first.filter(|record| record.offset == offset))
-        };
-        match event.await {
-            Err(Error::OffsetOutOfRange(_) | Error::Undecodable(_)) => Ok(None),
-            Err(error) if error.is_not_found() => Ok(None),
-            result => result,
-        }
+        framework::record_at(&self.client, topic, partition, offset).await
     }
 
     /// Settles dead letters without sending them.

@@ -10,7 +10,6 @@ use quipu_insight::filter::{Content, Filter};
 use quipu_insight::json::Json;
 use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan, text};
-use quipu_types::dead_letters::REDRIVE_COUNT;
 
 use super::record::value_tree;
 use crate::parts::{self, ROWS, Tone, row};
@@ -126,10 +125,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
 
 /// The stream of a record in a store.
 pub(super) fn stream_of(record: &Record) -> Option<&str> {
-    let is_original = record.revision().is_some() && record.header(REDRIVE_COUNT).is_none();
-    if !is_original {
-        return None;
-    }
+    record.revision()?;
     str::from_utf8(record.key.as_deref()?).ok()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quipu_client::{ErrorCode, Start, framework};
+use quipu_client::{Copies, ErrorCode, Start, framework};
 use quipu_insight::extent::{Cursor, Extent};
 use quipu_insight::groups::positions;
 use quipu_types::dead_letters;
@@ -33,7 +33,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
         let had_lag = unread.skipped_count > 0 || !unread.extent.is_empty();
         let lines = page::read(&call.session, &mut unread.extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
-            // The records at the unread offsets were deleted, so the caller gets nothing to ack.
+            // The records at the unread offsets were deleted or skipped, so there is nothing to ack.
             // Advance the group's positions here, or its lag would stay.
             advance_positions(&call, &unread.extent.starts()).await?;
         }
@@ -127,6 +127,7 @@ async fn find_unread(call: &Call, topic: &str) -> Result<Unread> {
     }
 
     page::resume(&mut extent, &start).await?;
+    let extent = extent.with_copies(Copies::ForGroup(call.name.as_str().into()));
     Ok(Unread { extent, skipped_count })
 }
 

@@ -139,6 +139,7 @@ pub(super) async fn tail(session: &Session, extent: &Extent) -> Result<Reader> {
         .reader(&extent.topic)
         .partitions(extent.ranges.keys().copied())
         .start_offsets(extent.ends().offsets)
+        .copies(extent.copies.clone())
         .buffer_bytes(1)
         .fetch_bytes(TAIL_FETCH_BYTES)
         .max_wait(TAIL_FETCH_WAIT)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::response::Response;
 use futures::{StreamExt, stream};
 use quipu_client::queue::{Locked, Receipt, Settlement};
-use quipu_client::{Client, Effect, ErrorCode, framework};
+use quipu_client::{Client, Copies, Effect, ErrorCode, framework};
 use quipu_insight::extent::Extent;
 use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict};
 use quipu_worker::Failure;
@@ -188,7 +188,7 @@ async fn read_exhausted(client: &Client, receipt: &Receipt, deliveries: u32) -> 
     }
 
     let settings = QueueSettings::parse(&queues.get(topic, queue).await?.settings)?;
-    let extent = Extent::of(client, topic, &[*partition]).await?;
+    let extent = Extent::of(client, topic, &[*partition]).await?.with_copies(Copies::All);
     let (mut records, _) = extent.read(*partition, *offset..offset + 1, 1).await?;
     let Some(record) = records.pop() else {
         return Err(Problem::new(ErrorCode::InvalidRecord, "the record cannot be read"));

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use quipu_client::{End, NewTopic, Reader, ReaderBuilder, Start};
-use quipu_types::dead_letters::REDRIVE_COUNT;
 
 use crate::bus::Bus;
 use crate::envelope::AnyEvent;
@@ -83,9 +82,6 @@ impl Replay {
         let State::Open(reader) = &mut self.state else { return Ok(None) };
 
         while let Some(record) = reader.next().await.transpose().map_err(BusError::from)? {
-            if record.header(REDRIVE_COUNT).is_some() {
-                continue;
-            }
             let event = AnyEvent::read(&record, None).map_err(|error| {
                 let topic = record.topic;
                 let partition = record.partition;

@@ -111,6 +111,8 @@ suite! {
         a_deleted_stream_stays_in_its_topic,
         trimmed_history_is_reported_until_the_stream_no_longer_exists,
         a_store_accepts_published_and_redriven_records_but_no_batches,
+        a_copy_reaches_only_the_readers_that_it_is_for,
+        the_original_of_a_copy_is_an_event_of_the_same_store,
         invalid_calls_for_streams_are_rejected_without_effect,
         a_client_follows_a_store_that_is_created_again,
     ]

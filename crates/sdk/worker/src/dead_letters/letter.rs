@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quipu_client::framework::{REDRIVE_TIMESTAMP, Undecodable};
 use quipu_client::{Error, NewRecord, Record, Result};
 use quipu_types::TimestampMs;
-pub use quipu_types::dead_letters::REDRIVE_GROUP;
 use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin, topic_of};
+pub use quipu_types::dead_letters::{REDRIVE_GROUP, REDRIVE_ORIGIN};
 use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::record::RecordHeader;
 use quipu_types::stream::STORE_HEADERS;
@@ -28,9 +28,6 @@ const FIRST_FAILED: &str = "quipu-dlq-first-failed-at";
 const FAILED: &str = "quipu-dlq-failed-at";
 const METADATA: &str = "quipu-dlq-meta-";
 
-/// Where a redriven event was first stored, as `topic/partition@offset`. It is set at the first
-/// redrive, and is kept by later dead letters and redrives.
-pub const REDRIVE_ORIGIN: &str = "quipu-redrive-origin";
 /// The first and last offset of events that cannot be decoded. The dead letter holds only their
 /// location.
 const UNDECODABLE: &str = "quipu-undecodable";

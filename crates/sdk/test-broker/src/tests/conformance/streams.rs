@@ -3,11 +3,11 @@
 use anyhow::Result;
 use quipu_client::stream::Expected::{self, Any, Exists, NoStream, Revision};
 use quipu_client::stream::{Appended, Page};
-use quipu_client::{Effect, ErrorCode, NewRecord, NewTopic};
-use quipu_types::dead_letters::REDRIVE_COUNT;
+use quipu_client::{Copies, Effect, ErrorCode, NewRecord, NewTopic, Start};
+use quipu_types::dead_letters::{REDRIVE_COUNT, REDRIVE_GROUP, REDRIVE_ORIGIN};
 use quipu_types::stream::{RESERVED_HEADERS, STORE_HEADERS};
 
-use super::{Fixture, assert_fails, read, value, values};
+use super::{Fixture, assert_fails, process, read, value, values};
 
 const STREAM: &str = "7f3a";
 
@@ -24,6 +24,11 @@ impl Fixture {
     async fn append(&self, expected: Expected, ids: &[&str]) -> quipu_client::Result<Appended> {
         let events = ids.iter().map(|id| self.event(id)).collect();
         self.client.streams().append(&self.topic, STREAM, expected, events).await
+    }
+
+    async fn store_copy(&self, copy: NewRecord) -> Result<()> {
+        self.client.enqueue(copy.header(REDRIVE_COUNT, "1")).await?.await?;
+        Ok(())
     }
 
     async fn history(&self, from: u64) -> quipu_client::Result<String> {
@@ -170,7 +175,46 @@ pub(super) async fn a_store_accepts_published_and_redriven_records_but_no_batche
     it.client.enqueue(copy.header(REDRIVE_COUNT, "1")).await?.await?;
     it.client.publish(it.record("d")).await?;
     assert_eq!(it.history(1).await?, "1a of 1");
-    assert_eq!(values(it.replay()).await?, ["a", "b", "c", "d"]);
+    assert_eq!(values(it.replay().copies(Copies::All)).await?, ["a", "b", "c", "d"]);
+    Ok(())
+}
+
+pub(super) async fn a_copy_reaches_only_the_readers_that_it_is_for(it: &Fixture) -> Result<()> {
+    it.create_store().await?;
+    it.append(Any, &["a"]).await?;
+    it.store_copy(it.event("other").header(REDRIVE_GROUP, "another")).await?;
+    it.store_copy(it.event("own").header(REDRIVE_GROUP, &it.group)).await?;
+    it.store_copy(it.event("all")).await?;
+    for (reader, expected) in [
+        (it.replay(), "a"),
+        (it.replay().copies(Copies::ForGroup(it.group.as_str().into())), "a own all"),
+        (it.replay().copies(Copies::All), "a other own all"),
+    ] {
+        assert_eq!(values(reader).await?.join(" "), expected);
+    }
+    let mut consumer = it.subscribe().start_at(Start::Earliest).join().await?;
+    for expected in ["a", "own", "all"] {
+        assert_eq!(process(&mut consumer).await?, expected);
+    }
+    Ok(())
+}
+
+pub(super) async fn the_original_of_a_copy_is_an_event_of_the_same_store(
+    it: &Fixture,
+) -> Result<()> {
+    it.create_store().await?;
+    it.append(Any, &["trimmed", "a"]).await?;
+    it.client.admin().delete_records(&it.topic, 0, Some(1)).await?;
+    for place in ["/0@1", "/0@0", "/0@2", "/0@99", "/7@1", "/0@-1", ".other/0@1", ""] {
+        let origin = format!("{}{place}", it.topic);
+        it.store_copy(it.event("forged").header(REDRIVE_ORIGIN, origin)).await?;
+    }
+    let records = read(it.replay().copies(Copies::All)).await?;
+    assert_eq!(records.len(), 9);
+    for record in &records {
+        let expected = (record.offset <= 2).then(|| records[0].clone());
+        assert_eq!(it.client.streams().original(record).await?, expected, "{record:?}");
+    }
     Ok(())
 }
 
