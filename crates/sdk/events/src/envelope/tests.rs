@@ -324,3 +324,41 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_ids_of_replies_are_those_of_the_documented_vectors() {
+    #[derive(Deserialize)]
+    struct Vector {
+        position: u64,
+        group: String,
+        handled: [String; 5],
+        reply: [String; 3],
+        id: String,
+    }
+
+    let page = include_str!("../../../../../docs/formats/envelope.md");
+    let lines: Vec<_> = page.lines().filter(|it| it.starts_with(r#"{"position""#)).collect();
+    assert!(!lines.is_empty());
+    for line in lines {
+        let vector: Vector = serde_json::from_str(line).unwrap();
+        let [topic, key, event_type, source, id] = vector.handled;
+        let mut handled = NewRecord::new(topic.as_str(), FEE)
+            .key(key)
+            .header("ce_type", event_type)
+            .header("ce_id", id);
+        if !source.is_empty() {
+            handled = handled.header("ce_source", source);
+        }
+
+        let [topic, key, event_type] = &vector.reply;
+        let event = read(&stored(handled));
+        let id = event.meta().reply_id(
+            &vector.group,
+            vector.position,
+            topic,
+            key.as_bytes(),
+            event_type,
+        );
+        assert_eq!(id.as_str(), vector.id, "{line}");
+    }
+}

@@ -156,7 +156,7 @@ impl Orchestrator {
                 self.bus.client().default_producer()?.publish(record).await?;
             }
             Action::Start { flow } => {
-                let key = trigger.meta.reply_id(&self.group, 0, flow);
+                let key = trigger.meta.reply_id(&self.group, 0, flow, b"", "start");
                 let flow = Flow::new(&self.bus, flow);
                 let input = trigger.input()?;
                 let mut start = flow.start(&input).key(key.as_str());

@@ -105,8 +105,10 @@ impl<'a> Trigger<'a> {
         }
 
         let key = self.meta.key.clone().filter(|key| !key.is_empty());
+        let id =
+            self.meta.reply_id(group, 0, topic, key.as_deref().unwrap_or_default(), event_type);
         let mut record = NewRecord { key, ..NewRecord::new(topic, value) }
-            .header("ce_id", self.meta.reply_id(group, 0, event_type).to_string())
+            .header("ce_id", id.to_string())
             .header(HOPS, (self.hops + 1).to_string());
         if let Some(tenant) = &self.meta.tenant {
             record = record.header("ce_tenant", tenant.clone());
