@@ -20,6 +20,7 @@ mod duration;
 pub mod effect;
 pub mod erasure;
 pub mod error_code;
+pub mod glob;
 pub mod health;
 mod ids;
 mod level;

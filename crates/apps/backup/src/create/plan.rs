@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_types::erasure::Erasure;
+use quipu_types::glob::matches;
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use super::source::Point;
@@ -35,22 +36,6 @@ pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &d
             }
         }
     }
-}
-
-/// Whether a name matches a pattern in which `*` is any text.
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    let Some((prefix, after_star)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, suffix) = after_star.rsplit_once('*').unwrap_or(("", after_star));
-    let Some(mut rest) = name.strip_prefix(prefix).and_then(|name| name.strip_suffix(suffix))
-    else {
-        return false;
-    };
-
-    for literal in middle.split('*') {
-        let Some((_, after_literal)) = rest.split_once(literal) else { return false };
-        rest = after_literal;
-    }
-    true
 }
 
 /// Replaces a manifest with that of a later point, and keeps the objects that are still valid.

@@ -15,7 +15,7 @@ use quipu_runtime::{Clock, Rng, first_seed, seeds};
 use quipu_types::{ClusterId, Offset, TimestampMs};
 use tokio::time::Instant;
 
-use super::{Created, Run, plan};
+use super::{Created, Run};
 use crate::repository::{Folder, backup_name};
 use crate::{Error, Keep, Manifest, Observer, PartitionReader, Prune, Repository, Result};
 use model::{COMPACTED, Cluster, Connection, PLAIN, TOMBSTONE_MS};
@@ -310,16 +310,6 @@ fn a_prune_keeps_recent_backups_the_last_of_each_day_and_the_newest() {
     let keep = Keep { within: Duration::from_hours(3), daily: 2, ..Keep::default() };
     assert_eq!(keep.expired(&backups, at(60)), [1, 23, 25, 48, 50].map(at));
     assert_eq!(keep.expired(&backups, at(999)), backups[..7]);
-}
-
-#[test]
-fn a_star_in_a_pattern_matches_any_text() {
-    for pattern in ["a.b.dlq", "*", "a.*", "*.dlq", "a*b*q", "**.*.*"] {
-        assert!(plan::matches(pattern, "a.b.dlq"), "{pattern}");
-    }
-    for pattern in ["", "a", "b*", "a.b*b.dlq", "*b*a*"] {
-        assert!(!plan::matches(pattern, "a.b.dlq"), "{pattern}");
-    }
 }
 
 #[test]
