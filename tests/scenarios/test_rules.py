@@ -1,7 +1,8 @@
-"""`quipu rules run`: the files of the complaints scenario, conditions, edits, rights and metrics."""
+"""`quipu rules run`: the files of the complaints scenario, conditions, edits, rights, metrics, schedules."""
 
 import json
 import time
+from datetime import datetime
 from urllib.request import urlopen
 
 from node import ROOT, until
@@ -16,7 +17,9 @@ FILES = {
 
 
 def start_rules(cluster, file, topics, *options, **login):
-    command = ["quipu", "rules", "run", file, f"--group={file.stem}", f"--topic={topics}", *options]
+    command = ["quipu", "rules", "run", file, f"--group={file.stem}", *options]
+    if topics:
+        command.append(f"--topic={topics}")
     process = cluster.start(command, **cluster.service | login)
     wait_logged(process, "joined")
     return process
@@ -42,7 +45,8 @@ def test_two_topics_start_one_flow_and_an_edit_acts_within_a_second_but_not_on_r
         cluster.quipu("flow", "apply", "-", stdin=json.dumps({"flow": "inquiry", "steps": steps}))
 
     def write_rules(limit):
-        rule = {"if": f"event.data.amount > {limit}", "then": [{"flow": "inquiry"}]}
+        start = {"flow": "inquiry", "key": "event.data.amount"}
+        rule = {"from": ["claims", "tips"], "if": f"event.data.amount > {limit}", "then": [start]}
         file.write_text(json.dumps([rule | {"when": it} for it in ("ClaimFiled", "TipReceived")]))
 
     def instances(published):
@@ -110,3 +114,60 @@ def test_an_invalid_edit_and_a_denied_target_show_in_the_metrics_and_the_audit_l
     start_rules(cluster, file, "tolls", f"--metrics={address}", **login)
     wait_metric("rule_errors_total", 3)
     assert [it["value"]["n"] for it in cluster.events("tolls.bill")] == [1, 2, 0]
+    wait_metric("rule_actions_dropped_total", 2, ',rule="Passed",reason="repeat"')
+
+
+def test_equal_ids_of_another_type_topic_or_key_all_fire(cluster):
+    file = cluster.home / "permits.yml"
+    rule = {"from": ["permits.north", "permits.south"], "then": ["PermitNotice"]}
+    file.write_text(json.dumps([rule | {"when": it} for it in ("Filed", "Closed")]))
+    distinct = [("north", "Filed", "a"), ("north", "Closed", "a"), ("south", "Filed", "a"), ("north", "Filed", "b")]
+    triggers = [*distinct, distinct[0], ("public", "Filed", "a")]
+    for number, (region, kind, key) in enumerate(triggers):
+        publish(f"permits.{region}", event={"type": kind, "id": "P-1", "data": {"n": number}}, key=key)
+
+    rules = start_rules(cluster, file, "permits.*", "--from=start")
+    cluster.wait_committed("permits", len(triggers), rules)
+    assert sorted(it["value"]["data"]["n"] for it in cluster.events("PermitNotice")) == [0, 1, 2, 3]
+    wait_logged(rules, "is a repeat")
+
+
+def test_a_redrive_into_a_store_emits_nothing_twice(cluster):
+    file = cluster.home / "grants.yml"
+    then = ["GrantPaid", {"flow": "grant", "key": "event.key"}]
+    file.write_text(json.dumps([{"when": "Granted", "if": "has(event.author)", "then": then}]))
+    cluster.quipu("topic", "create", "grants", "-c", "streams=on")
+    publish("grants", {"amount": 5}, event_type="Granted", key="G-1")
+    rules = start_rules(cluster, file, "grants", "--from=start")
+    cluster.wait_committed("grants", 1, rules)
+
+    definition = {"flow": "grant", "steps": [{"id": "used", "signal": "used", "timeout": "1h"}]}
+    cluster.quipu("flow", "apply", "-", stdin=json.dumps(definition))
+    cluster.quipu("dlq", "redrive", "grants.dlq")
+    cluster.wait_committed("grants", 2, rules)
+    assert WorkflowEngine().get_instance("grant/G-1")["input"] == {"amount": 5}
+    assert len(cluster.events("GrantPaid")) == 1
+    assert len(cluster.events("grants.dlq")) == 1
+
+
+def test_three_processes_that_are_killed_in_turn_store_each_tick_once(cluster):
+    def seconds(topic):
+        return [int(datetime.fromisoformat(it["value"]["time"]).timestamp()) for it in cluster.events(topic)]
+
+    def wait_for_a_new_job():
+        now = time.time()
+        until("a new job", lambda: max(seconds("Sweep"), default=0) > now)
+
+    file = cluster.home / "sweeps.yml"
+    file.write_text("[{id: sweep, cron: '* * * * * *', missed: all, then: [Sweep]}]")
+    for process in [start_rules(cluster, file, None) for _ in range(3)]:
+        wait_for_a_new_job()
+        process.kill()
+    last = start_rules(cluster, file, None)
+    wait_for_a_new_job()
+    last.stop()
+
+    start, *ticks = seconds("schedule.sweeps")
+    assert ticks == list(range(start + 1, ticks[-1] + 1))
+    jobs = seconds("Sweep")
+    assert jobs == ticks[: len(jobs)]

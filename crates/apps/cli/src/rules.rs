@@ -6,8 +6,9 @@ use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
+use quipu_client::stop_signal;
 use quipu_events::{Bus, BusError, ServiceError, StartProblem};
-use quipu_workflow::rules::{FILE_BYTES_MAX, Orchestrator, Rules};
+use quipu_workflow::rules::{FILE_BYTES_MAX, InvalidRules, Orchestrator, Rules};
 use tokio::time::sleep;
 
 use crate::args::{Global, RulesRunArgs, RulesVerb};
@@ -21,25 +22,42 @@ type Content = Result<String, String>;
 
 /// Runs `quipu rules`.
 pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
-    let (RulesVerb::Check { file } | RulesVerb::Run(RulesRunArgs { file, .. })) = &verb;
-    let content = read(file);
-    let rules = parse(file, &content).map_err(Failure::usage)?;
-    let RulesVerb::Run(args) = verb else { return output::lines(rules.to_string().trim_end()) };
+    match verb {
+        RulesVerb::Check { file, topics } => check(&file, &topics),
+        RulesVerb::Run(args) => serve(global, &args),
+    }
+}
+
+fn check(file: &Path, topics: &[String]) -> anyhow::Result<()> {
+    let rules = parse(file, &read(file)).map_err(Failure::usage)?;
+    if !topics.is_empty() {
+        rules.check_topics(topics).map_err(|error| Failure::usage(in_file(file, &error)))?;
+    }
+    output::lines(rules.to_string().trim_end())
+}
+
+fn serve(global: &Global, args: &RulesRunArgs) -> anyhow::Result<()> {
+    let invalid = |error: InvalidRules| Failure::usage(in_file(&args.file, &error));
+    let content = read(&args.file);
+    let rules = parse(&args.file, &content).map_err(Failure::usage)?;
+    rules.check_topics(&args.topics).map_err(invalid)?;
 
     let start = start_point::start(&args.from)?;
     let prometheus = recorder::install()?;
     connect::block_on(Box::pin(async {
         let bus = Bus::new(context::target(global)?.builder(&args.group).connect().await?);
-        let orchestrator = Orchestrator::new(&bus, &args.group, rules);
+        let orchestrator =
+            Orchestrator::new(&bus, &args.group, &args.topics, rules).map_err(invalid)?;
         orchestrator.prepare().await;
-        let mut service = orchestrator.service().topics(&args.topics).start_at(start);
+        let mut service = orchestrator.service(start);
         if let Some(address) = &args.metrics {
             let prometheus = prometheus.clone();
             service = service.health(address).metrics(move || prometheus.render());
         }
 
+        let running = Box::pin(orchestrator.run_until(service, stop_signal()));
         tokio::select! {
-            result = service.run() => result.map_err(with_exit_code),
+            result = running => result.map_err(with_exit_code),
             never = follow(&args.file, content, &orchestrator), if args.file.is_file() => match never {},
             never = recorder::upkeep(&prometheus) => match never {},
         }
@@ -55,7 +73,11 @@ fn read(path: &Path) -> Content {
 }
 
 fn parse(path: &Path, content: &Content) -> Result<Rules, String> {
-    Rules::parse(content.as_ref()?).map_err(|error| format!("{}: {error}", path.display()))
+    Rules::parse(content.as_ref()?).map_err(|error| in_file(path, &error))
+}
+
+fn in_file(path: &Path, error: &InvalidRules) -> String {
+    format!("{}: {error}", path.display())
 }
 
 /// Applies each change of the file.
@@ -63,9 +85,9 @@ async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Inf
     let mut content = wait_for_change(path, &first).await;
     loop {
         let apply = async {
-            match parse(path, &content) {
-                Ok(rules) => {
-                    orchestrator.replace(rules);
+            let replace = |rules| orchestrator.replace(rules).map_err(|it| in_file(path, &it));
+            match parse(path, &content).and_then(replace) {
+                Ok(()) => {
                     output::note(&format!("applied the changed rules of {}", path.display()));
                     orchestrator.prepare().await;
                 }

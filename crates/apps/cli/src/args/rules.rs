@@ -12,8 +12,11 @@ pub enum RulesVerb {
     Check {
         /// The rules, as YAML.
         file: PathBuf,
+        /// Also check that the rules suit a process that reads this topic; may be repeated.
+        #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
+        topics: Vec<String>,
     },
-    /// Applies the rules to each event of the topics, until it is stopped.
+    /// Applies the rules to each event of the topics and fires their schedules, until it is stopped.
     ///
     /// A change of the file takes effect within a second.
     #[command(after_help = "Example:\n  quipu rules run rules.yml --topic complaints.v1")]
@@ -25,8 +28,9 @@ pub enum RulesVerb {
 pub struct RulesRunArgs {
     /// The rules, as YAML.
     pub file: PathBuf,
-    /// A topic to read, in which * matches any characters; may be repeated.
-    #[arg(long = "topic", value_name = "TOPIC", required = true, value_delimiter = ',')]
+    /// A topic to read, in which * matches any characters; may be repeated. A file that has only
+    /// schedules needs none.
+    #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     pub topics: Vec<String>,
     /// The consumer group, which is also the source of the emitted events. Its processes share the
     /// events, so give each file its own group.

@@ -1,198 +1,195 @@
-//! The service that runs rules.
+//! The services that run rules: one for the topics, and one for the ticks of schedules.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 
-use metrics::{counter, describe_counter, describe_gauge, gauge};
-use parking_lot::RwLock;
-use quipu_client::{Error, ErrorCode, NewTopic, Retry, Start, framework};
-use quipu_events::{AnyEvent, Attempt, Bus, BusError, Nack, Service, not_published};
+use futures::FutureExt;
+use futures::future::{join_all, try_join};
+use quipu_client::Start;
+use quipu_events::{AnyEvent, Attempt, Bus, Service, ServiceError, StartProblem};
+use quipu_types::TopicName;
 
-use super::trigger::Trigger;
-use super::{Action, Rules};
-use crate::Flow;
+use super::handler::{Handler, Source};
+use super::metrics::describe_metrics;
+use super::schedule::{self, FAILURE_PAUSE, Ticker};
+use super::targets::Targets;
+use super::{InvalidRules, Rules};
 
-const FIRED: &str = "rules_fired_total";
-const ERRORS: &str = "rule_errors_total";
-const FILE_INVALID: &str = "rules_file_invalid";
-/// The `retention-time` of the stores that rules create. A store drops a duplicate only while it
-/// has the original, so this is how long a repeated trigger emits no second event.
-const RETENTION: &str = "7d";
-
-/// Runs [`Rules`] in a consumer group. Cheap to clone; clones share the rules.
+/// Runs [`Rules`] in a consumer group. Clones share the rules.
 #[derive(Clone, Debug)]
 pub struct Orchestrator {
-    bus: Bus,
-    group: Arc<str>,
-    rules: Arc<RwLock<Arc<Rules>>>,
+    handler: Arc<Handler>,
+    topics: Vec<String>,
+    /// The name of the store of ticks, and of the group that reads it.
+    schedules: String,
 }
 
 impl Orchestrator {
-    /// Creates an orchestrator. The ids of its events depend on `group`.
-    #[must_use]
-    pub fn new(bus: &Bus, group: &str, rules: Rules) -> Self {
+    /// Creates an orchestrator for these [topics](Service::topics). The ids of its events depend
+    /// on `group`.
+    ///
+    /// # Errors
+    /// As [`Self::replace`].
+    pub fn new(
+        bus: &Bus,
+        group: &str,
+        topics: &[String],
+        rules: Rules,
+    ) -> Result<Self, InvalidRules> {
         describe_metrics();
-        let no_rules = Arc::new(RwLock::new(Arc::new(Rules(Vec::new()))));
-        let orchestrator = Self { bus: bus.clone(), group: group.into(), rules: no_rules };
-        orchestrator.replace(rules);
-        orchestrator
+        let orchestrator = Self {
+            handler: Arc::new(Handler::new(Targets::new(bus, group))),
+            topics: topics.to_vec(),
+            schedules: format!("{}{group}", bus.prefixed("schedule.")),
+        };
+        orchestrator.replace(rules)?;
+        Ok(orchestrator)
     }
 
     /// Applies other rules from the next event on.
-    pub fn replace(&self, rules: Rules) {
-        for rule in &rules.0 {
-            self.count(FIRED, rule.name(), 0);
-            self.count(ERRORS, rule.name(), 0);
+    ///
+    /// # Errors
+    /// As [`Rules::check_topics`], or if schedules cannot name their store after the group.
+    pub fn replace(&self, rules: Rules) -> Result<(), InvalidRules> {
+        rules.check_topics(&self.topics)?;
+        if !rules.schedules().is_empty() {
+            TopicName::new(&self.schedules).map_err(|error| {
+                InvalidRules(format!("schedules need another name for the group: {error}"))
+            })?;
         }
-        *self.rules.write() = Arc::new(rules);
-        gauge!(FILE_INVALID, "service" => self.bus.service_name().to_owned()).set(0);
+
+        let metrics = self.handler.metrics();
+        for rule in &rules.0 {
+            metrics.register(&rule.name);
+        }
+        self.handler.rules.send_replace(Arc::new(rules));
+        metrics.set_file_invalid(false);
+        Ok(())
     }
 
     /// Logs why an edit cannot be applied, and shows it in a metric until [`Self::replace`].
     pub fn reject_edit(&self, reason: &str) {
         tracing::error!("the previous rules still apply: {reason}");
-        gauge!(FILE_INVALID, "service" => self.bus.service_name().to_owned()).set(1);
+        self.handler.metrics().set_file_invalid(true);
     }
 
     /// Creates the missing targets as stores, before their consumers create them as plain topics.
     /// Warns of each target that is a plain topic or cannot be used. Cancel-safe.
     pub async fn prepare(&self) {
-        let rules = Arc::clone(&self.rules.read());
-        let actions: BTreeSet<_> = rules.0.iter().flat_map(|rule| &rule.then).collect();
-        for action in actions {
-            if let Err(error) = Box::pin(self.prepare_target(action)).await {
-                tracing::warn!("the rules cannot {action} yet: {error}");
-            }
-        }
-    }
-
-    /// The service, which still needs its [topics](Service::topics). A new group starts at the
-    /// latest event.
-    pub fn service(&self) -> Service {
-        let orchestrator = self.clone();
-        let handle =
-            move |event: AnyEvent, attempt: Attempt| orchestrator.clone().handle(event, attempt);
-        Service::new(&self.bus).group(&*self.group).start_at(Start::Latest).on(handle)
-    }
-
-    async fn prepare_target(&self, action: &Action) -> Result<(), BusError> {
-        match action {
-            Action::Emit { topic, .. } => {
-                let topic = self.ensure_target(topic).await?;
-                if !framework::topic(self.bus.client(), &topic).await?.is_store {
-                    tracing::warn!(
-                        "{topic} is a plain topic, so it may get an event twice, with the same id; a store drops repeats"
-                    );
+        let rules = self.handler.rules();
+        let mut prepared = BTreeSet::new();
+        for rule in &rules.0 {
+            for action in &rule.then {
+                let is_new = prepared.insert(action.to_string());
+                if is_new && let Err(error) = Box::pin(self.handler.targets.prepare(action)).await {
+                    tracing::warn!("the rules cannot {action} yet: {error}");
                 }
             }
-            Action::Start { flow } => {
-                // This fails if the flow has no definition.
-                Flow::new(&self.bus, flow).definition().await?;
+        }
+    }
+
+    /// The service for [`Self::run_until`], to which the caller may add settings. A new group reads
+    /// the topics from `start`. Without topics, this is the service that reads the ticks.
+    pub fn service(&self, start: Start) -> Service {
+        if self.topics.is_empty() {
+            return self.tick_service();
+        }
+        let group = &self.handler.targets.group;
+        self.service_of(Source::Topics).group(group).topics(&self.topics).start_at(start)
+    }
+
+    /// Runs [`Self::service`] and the schedules until `stop` resolves.
+    ///
+    /// # Errors
+    /// As [`Service::run_until`].
+    pub async fn run_until(
+        &self,
+        service: Service,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ServiceError> {
+        let stop = stop.shared();
+        let services = Box::pin(async {
+            if self.topics.is_empty() {
+                return self.run_tick_service(service, stop).await;
+            }
+            let ticks = self.handle_ticks(stop.clone()).map(Ok);
+            try_join(service.run_until(stop), ticks).await.map(drop)
+        });
+        tokio::select! {
+            result = services => result,
+            never = self.store_ticks() => match never {},
+        }
+    }
+
+    fn service_of(&self, source: Source) -> Service {
+        let handler = Arc::clone(&self.handler);
+        let handle = move |event: AnyEvent, attempt: Attempt| {
+            Arc::clone(&handler).handle(source, event, attempt)
+        };
+        Service::new(&self.handler.targets.bus).on(handle)
+    }
+
+    /// Ticks have their own group, so that neither the start position nor a backlog or a reset of
+    /// the topics affects them.
+    fn tick_service(&self) -> Service {
+        self.service_of(Source::Schedules).group(&self.schedules).topics([&self.schedules])
+    }
+
+    async fn run_tick_service(
+        &self,
+        service: Service,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), ServiceError> {
+        // The service itself would create a plain topic.
+        if let Err(error) = schedule::ensure_store(&self.handler.targets.bus, &self.schedules).await
+        {
+            let topic = self.schedules.clone();
+            return Err(ServiceError::Start(vec![StartProblem::Topic { topic, error }]));
+        }
+        Box::pin(service.run_until(stop)).await
+    }
+
+    /// Handles ticks once the rules have a schedule. A failure does not stop the other rules.
+    async fn handle_ticks(&self, stop: impl Future<Output = ()> + Clone) {
+        let mut edits = self.handler.rules.subscribe();
+        loop {
+            let first_schedule = async {
+                drop(edits.wait_for(|rules| !rules.schedules().is_empty()).await);
+            };
+            tokio::select! {
+                biased;
+                () = stop.clone() => return,
+                () = first_schedule => {}
+            }
+
+            let result = self.run_tick_service(self.tick_service(), stop.clone()).await;
+            let Err(error) = result else { return };
+            tracing::error!("the schedules cannot fire: {error}");
+            for schedule in self.handler.rules().schedules() {
+                self.handler.metrics().count_error(&schedule.id);
+            }
+            if tokio::time::timeout(FAILURE_PAUSE, stop.clone()).await.is_ok() {
+                return;
             }
         }
-        Ok(())
     }
 
-    /// Creates the target topic of a rule as a store, unless it exists. Returns its name with the
-    /// prefix of the bus.
-    async fn ensure_target(&self, topic: &str) -> Result<String, BusError> {
-        let topic = self.bus.prefixed(topic).into_owned();
-        self.bus
-            .ensure_store(NewTopic::store(topic.as_str()).set("retention-time", RETENTION))
-            .await?;
-        Ok(topic)
-    }
-
-    /// Runs the actions of all rules that fire for an event. A rule or an action that fails
-    /// permanently does not prevent the others.
-    async fn handle(self, event: AnyEvent, attempt: Attempt) -> Result<(), Nack> {
-        let rules = Arc::clone(&self.rules.read());
-        let trigger = Trigger::new(&event, &attempt);
-        let mut attempted_actions = BTreeSet::new();
-        let mut failures = Vec::new();
-        for rule in rules.0.iter().filter(|rule| rule.when == trigger.meta.event_type) {
-            let name = rule.name();
-            let failures_before = failures.len();
-            match trigger.fires(rule.condition.as_ref()) {
-                Ok(false) => continue,
-                Err(reason) => failures.push(format!("rule {name}: {reason}")),
-                Ok(true) => {
-                    for action in &rule.then {
-                        // An action runs once, even if several rules have it.
-                        let is_new = attempted_actions.insert(action);
-                        if !is_new {
-                            continue;
-                        }
-
-                        let Err(error) = Box::pin(self.run(action, &trigger)).await else {
-                            continue;
-                        };
-                        let failure = format!("rule {name} cannot {action}: {error}");
-                        if is_temporary(&error) {
-                            tracing::warn!("{failure}; it will be retried");
-                            self.count(ERRORS, name, 1);
-                            return Err(not_published(error));
-                        }
-                        failures.push(failure);
-                    }
-                }
+    /// Stores the ticks of the current rules. Cancel-safe.
+    async fn store_ticks(&self) -> Infallible {
+        let mut edits = self.handler.rules.subscribe();
+        loop {
+            let rules = Arc::clone(&edits.borrow_and_update());
+            let mut tickers = Vec::new();
+            for schedule in rules.schedules() {
+                tickers
+                    .push(Ticker::new(&self.handler.targets.bus, &self.schedules, schedule).run());
             }
-            let metric = if failures.len() == failures_before { FIRED } else { ERRORS };
-            self.count(metric, name, 1);
-        }
-
-        if failures.is_empty() {
-            return Ok(());
-        }
-        Err(Nack::dead_letter(failures.join("; ")).with_error_type("rule-failed"))
-    }
-
-    async fn run(&self, action: &Action, trigger: &Trigger<'_>) -> Result<(), BusError> {
-        match action {
-            Action::Emit { event_type, topic } => {
-                let topic = self.ensure_target(topic).await?;
-                let source = self.bus.service_name();
-                let record = trigger.follower(event_type, &topic, &self.group, source)?;
-                self.bus.client().default_producer()?.publish(record).await?;
-            }
-            Action::Start { flow } => {
-                let key = trigger.meta.reply_id(&self.group, 0, flow, b"", "start");
-                let flow = Flow::new(&self.bus, flow);
-                let input = trigger.input()?;
-                let mut start = flow.start(&input).key(key.as_str());
-                if let Some(tenant) = &trigger.meta.tenant {
-                    start = start.tenant(tenant);
-                }
-                start.await?;
+            let has_schedules = !tickers.is_empty();
+            tokio::select! {
+                _ = edits.changed() => {}
+                _ = join_all(tickers), if has_schedules => {}
             }
         }
-        Ok(())
     }
-
-    fn count(&self, metric: &'static str, rule: &str, count: u64) {
-        let labels = [("service", self.bus.service_name().to_owned()), ("rule", rule.to_owned())];
-        counter!(metric, &labels).increment(count);
-    }
-}
-
-fn is_temporary(error: &BusError) -> bool {
-    if error.retry() != Retry::Never {
-        return true;
-    }
-    let BusError::Client(error) = error else { return false };
-    // `UNKNOWN_TOPIC` is temporary, because the next attempt creates a deleted topic again.
-    matches!(error, Error::Closed) || error.code() == Some(ErrorCode::UnknownTopic)
-}
-
-/// Registers the description of each metric.
-pub fn describe_metrics() {
-    describe_counter!(FIRED, "Triggers for which a rule ran all its actions, by service and rule.");
-    describe_counter!(
-        ERRORS,
-        "Attempts in which the condition or an action of a rule failed, by service and rule."
-    );
-    describe_gauge!(
-        FILE_INVALID,
-        "1 while the file of rules is invalid and the previous rules apply, by service."
-    );
 }

@@ -1,15 +1,18 @@
-//! The event for which rules fire: what conditions see of it, and the events that follow from it.
+//! The event for which rules fire: what expressions see of it, and the events that follow from it.
 
 use std::borrow::Cow;
 
 use quipu_client::{Error, NewRecord, Record};
 use quipu_events::{AnyEvent, BusError, Meta, STREAM_DELETED, add_envelope};
-use quipu_expression::Condition;
+use quipu_expression::{Expression, ExpressionError};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+/// What an expression may read.
+pub(super) const VARIABLES: [&str; 6] =
+    ["event.type", "event.data", "event.topic", "event.id", "event.key", "event.author"];
 /// The header that counts the rules between the first trigger and an event.
 const HOPS: &str = "quipu-hops";
 const HOPS_MAX: u32 = 32;
@@ -28,6 +31,7 @@ struct Tag<'a> {
     r#type: &'a RawValue,
     #[serde(borrow)]
     data: Option<&'a RawValue>,
+    id: Option<Value>,
     specversion: Option<IgnoredAny>,
 }
 
@@ -51,12 +55,11 @@ impl<'a> Trigger<'a> {
     }
 
     /// Whether a rule with this condition fires.
-    pub(super) fn fires(&self, condition: Option<&Condition>) -> Result<bool, String> {
-        if let Some(condition) = condition {
-            let event = json!({"type": self.meta.event_type, "data": self.parse()?});
-            if !condition.evaluate(&[("event", &event)]).map_err(|it| it.to_string())? {
-                return Ok(false);
-            }
+    pub(super) fn fires(&self, condition: Option<&Expression>) -> Result<bool, String> {
+        if let Some(condition) = condition
+            && !self.evaluate(|event| condition.evaluate(&[("event", event)]))?
+        {
+            return Ok(false);
         }
         if self.hops >= HOPS_MAX {
             return Err(format!(
@@ -66,11 +69,66 @@ impl<'a> Trigger<'a> {
         Ok(true)
     }
 
-    /// The input of a flow.
-    pub(super) fn input(&self) -> Result<Value, Error> {
-        let input = self.parse().map_err(Error::invalid)?;
+    /// The key of an instance.
+    pub(super) fn key(&self, expression: &Expression) -> Result<String, Error> {
+        let key = self.value_of(expression)?;
+        if key.is_i64() || key.is_u64() {
+            return Ok(key.to_string());
+        }
+        key.as_str().map(str::to_owned).ok_or_else(|| {
+            let found = key.to_string();
+            Error::invalid(format!("the key is {found:.64}; it must be a text or an integer"))
+        })
+    }
+
+    /// The input of a flow, or the data of a signal.
+    pub(super) fn input(&self, expression: Option<&Expression>) -> Result<Value, Error> {
+        let input = match expression {
+            Some(expression) => self.value_of(expression)?,
+            None => self.parse().map_err(Error::invalid)?,
+        };
         crate::check_integers(self.data())?;
         Ok(input)
+    }
+
+    fn value_of(&self, expression: &Expression) -> Result<Value, Error> {
+        self.evaluate(|event| expression.value(&[("event", event)])).map_err(Error::invalid)
+    }
+
+    /// Passes the variable `event` to an expression. Only one that reads the data needs JSON.
+    fn evaluate<T>(
+        &self,
+        expression: impl FnOnce(&Value) -> Result<T, ExpressionError>,
+    ) -> Result<T, String> {
+        let mut event = self.attributes();
+        match self.parse() {
+            Ok(data) => {
+                event["data"] = data;
+                expression(&event).map_err(|error| error.to_string())
+            }
+            Err(reason) => expression(&event).map_err(|error| format!("{reason}; {error}")),
+        }
+    }
+
+    fn attributes(&self) -> Value {
+        let meta = self.meta;
+        let mut event =
+            json!({"type": meta.event_type, "topic": &*meta.topic, "id": meta.id.as_str()});
+        // Only some publishers copy the id of a value into its envelope.
+        if let Some(Tag { id: Some(id), .. }) = &self.tag {
+            if id.is_string() {
+                event["id"] = id.clone();
+            } else if id.is_i64() || id.is_u64() {
+                event["id"] = Value::from(id.to_string());
+            }
+        }
+        if let Some(key) = meta.key.as_deref().and_then(|key| str::from_utf8(key).ok()) {
+            event["key"] = Value::from(key);
+        }
+        if let Some(author) = meta.author() {
+            event["author"] = Value::from(author);
+        }
+        event
     }
 
     fn parse(&self) -> Result<Value, String> {

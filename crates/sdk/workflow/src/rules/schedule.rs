@@ -1,0 +1,199 @@
+//! Stores the ticks of a schedule in its stream.
+//!
+//! The last event of the stream has the cron expression in force, and the time up to which it is
+//! served. Every process appends at the revision that it has read, so each tick is stored once.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use quipu_client::{Error, ErrorCode, NewRecord, NewTopic, Record, framework};
+use quipu_events::{Bus, BusError, Expected, add_envelope};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::cron::Cron;
+use super::metrics::Metrics;
+
+pub(super) const TICK: &str = "Tick";
+/// The type of the event from which a new or changed schedule counts.
+const SET: &str = "ScheduleSet";
+/// It is longer than a year, so that a yearly schedule finds its last tick.
+const RETENTION: &str = "400d";
+/// Maximum number of ticks in one append.
+const TICKS_MAX: usize = 100;
+/// The pause after an append, which limits the rate of conflicts.
+const APPEND_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const FAILURE_PAUSE: Duration = Duration::from_secs(5);
+/// The cluster's time is read at least this often, because the local clock may drift or stop.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Which ticks are stored if several are due.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Missed {
+    #[default]
+    Last,
+    All,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Schedule {
+    pub(super) id: String,
+    pub(super) cron: Cron,
+    pub(super) missed: Missed,
+}
+
+/// What the last event of a stream states.
+struct Served {
+    cron: Cron,
+    /// In seconds since 1970 UTC.
+    until: i64,
+}
+
+/// Serves one schedule.
+pub(super) struct Ticker<'a> {
+    bus: &'a Bus,
+    store: &'a str,
+    schedule: &'a Schedule,
+    /// Whether the stream has had this process's expression. The process then follows the stream,
+    /// so that processes with different files do not keep replacing each other's expression.
+    is_set: bool,
+}
+
+pub(super) async fn ensure_store(bus: &Bus, store: &str) -> Result<(), BusError> {
+    bus.ensure_store(NewTopic::store(store).partitions(1).set("retention-time", RETENTION)).await
+}
+
+impl<'a> Ticker<'a> {
+    pub(super) const fn new(bus: &'a Bus, store: &'a str, schedule: &'a Schedule) -> Self {
+        Self { bus, store, schedule, is_set: false }
+    }
+
+    /// Never returns. Cancel-safe.
+    pub(super) async fn run(mut self) {
+        loop {
+            let pause = match Box::pin(self.advance()).await {
+                Ok(pause) => pause,
+                Err(error) => {
+                    let id = &self.schedule.id;
+                    tracing::warn!("rule {id} cannot store its ticks: {error}; retrying");
+                    Metrics::of(self.bus).count_error(id);
+                    framework::with_jitter(FAILURE_PAUSE)
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Appends the events that are due, and returns the pause before the next call.
+    async fn advance(&mut self) -> Result<Duration, BusError> {
+        ensure_store(self.bus, self.store).await?;
+        let streams = self.bus.client().streams();
+        let page = Box::pin(streams.last(self.store, &self.schedule.id)).await?;
+        let now_ms = page.now.get();
+        let now = now_ms / 1_000;
+
+        let own = &self.schedule.cron;
+        let Some(served) = page.events.last().and_then(Served::read) else {
+            self.set(page.head, now).await?;
+            return Ok(APPEND_PAUSE);
+        };
+        self.is_set |= served.cron.text == own.text && served.cron.zone_name == own.zone_name;
+        if !self.is_set {
+            self.set(page.head, now.max(served.until)).await?;
+            return Ok(APPEND_PAUSE);
+        }
+
+        let Some(next) = served.cron.next(served.until) else { return Ok(PAUSE_MAX) };
+        if next > now {
+            return Ok(Duration::from_millis(now_ms.abs_diff(next * 1_000)).min(PAUSE_MAX));
+        }
+        self.tick(page.head, &served, now).await?;
+        Ok(APPEND_PAUSE)
+    }
+
+    /// Makes this process's expression count from `time` on.
+    async fn set(&mut self, head: u64, time: i64) -> Result<(), BusError> {
+        let Schedule { id, cron, .. } = self.schedule;
+        let event = self.event(SET, cron, time)?;
+        if self.append(head, vec![event]).await? {
+            self.is_set = true;
+            tracing::info!(
+                "rule {id} follows cron {:?} in {} from now on",
+                cron.text,
+                cron.zone_name
+            );
+        }
+        Ok(())
+    }
+
+    async fn tick(&self, head: u64, served: &Served, now: i64) -> Result<(), BusError> {
+        let times = served.due(self.schedule.missed, now);
+        let mut events = Vec::new();
+        for time in &times {
+            events.push(self.event(TICK, &served.cron, *time)?);
+        }
+
+        let has_skipped = times.first().copied() != served.cron.next(served.until);
+        if self.append(head, events).await? && has_skipped {
+            let id = &self.schedule.id;
+            let since = timestamp(served.until)?;
+            tracing::warn!("rule {id} has missed ticks since {since}, and fires only the last one");
+        }
+        Ok(())
+    }
+
+    fn event(&self, event_type: &str, cron: &Cron, time: i64) -> Result<NewRecord, BusError> {
+        let time = timestamp(time)?;
+        let data =
+            json!({"time": cron.local_text(time), "cron": cron.text, "zone": cron.zone_name});
+        let mut record = NewRecord::new(self.store, data.to_string());
+        if event_type == TICK {
+            record = record.header("ce_id", format!("{}@{time}", self.schedule.id));
+        }
+        Ok(add_envelope(record, self.bus.service_name(), event_type)?)
+    }
+
+    /// Returns `false` if the stream has other events after `head`.
+    async fn append(&self, head: u64, events: Vec<NewRecord>) -> Result<bool, Error> {
+        let expected = if head == 0 { Expected::NoStream } else { Expected::Revision(head) };
+        let streams = self.bus.client().streams();
+        let append = streams.append(self.store, &self.schedule.id, expected, events);
+        let Err(error) = Box::pin(append).await else { return Ok(true) };
+        if matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
+            return Ok(false);
+        }
+        Err(error)
+    }
+}
+
+impl Served {
+    /// Returns `None` for an event that no schedule has written.
+    fn read(record: &Record) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Data {
+            time: String,
+            cron: String,
+            zone: String,
+        }
+
+        let data: Data = serde_json::from_slice(record.value.as_deref()?).ok()?;
+        let cron = Cron::parse(&data.cron, &data.zone).ok()?;
+        Some(Self { cron, until: data.time.parse::<Timestamp>().ok()?.as_second() })
+    }
+
+    fn due(&self, missed: Missed, now: i64) -> Vec<i64> {
+        let Self { cron, until } = self;
+        match missed {
+            Missed::Last => Vec::from_iter(cron.last(*until, now)),
+            Missed::All => std::iter::successors(cron.next(*until), |time| cron.next(*time))
+                .take_while(|time| *time <= now)
+                .take(TICKS_MAX)
+                .collect(),
+        }
+    }
+}
+
+fn timestamp(seconds: i64) -> Result<Timestamp, Error> {
+    Timestamp::from_second(seconds).map_err(|error| Error::invalid(error.to_string()))
+}
