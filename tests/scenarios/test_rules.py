@@ -118,36 +118,36 @@ def test_an_invalid_edit_and_a_denied_target_show_in_the_metrics_and_the_audit_l
 
 
 def test_equal_ids_of_another_type_topic_or_key_all_fire(cluster):
-    file = cluster.home / "permits.yml"
-    rule = {"from": ["permits.north", "permits.south"], "then": ["PermitNotice"]}
+    file = cluster.home / "moorings.yml"
+    rule = {"from": ["moorings.north", "moorings.south"], "then": ["MooringNotice"]}
     file.write_text(json.dumps([rule | {"when": it} for it in ("Filed", "Closed")]))
     distinct = [("north", "Filed", "a"), ("north", "Closed", "a"), ("south", "Filed", "a"), ("north", "Filed", "b")]
     triggers = [*distinct, distinct[0], ("public", "Filed", "a")]
     for number, (region, kind, key) in enumerate(triggers):
-        publish(f"permits.{region}", event={"type": kind, "id": "P-1", "data": {"n": number}}, key=key)
+        publish(f"moorings.{region}", event={"type": kind, "id": "P-1", "data": {"n": number}}, key=key)
 
-    rules = start_rules(cluster, file, "permits.*", "--from=start")
-    cluster.wait_committed("permits", len(triggers), rules)
-    assert sorted(it["value"]["data"]["n"] for it in cluster.events("PermitNotice")) == [0, 1, 2, 3]
+    rules = start_rules(cluster, file, "moorings.*", "--from=start")
+    cluster.wait_committed("moorings", len(triggers), rules)
+    assert sorted(it["value"]["data"]["n"] for it in cluster.events("MooringNotice")) == [0, 1, 2, 3]
     wait_logged(rules, "is a repeat")
 
 
 def test_a_redrive_into_a_store_emits_nothing_twice(cluster):
-    file = cluster.home / "grants.yml"
+    file = cluster.home / "stipends.yml"
     then = ["GrantPaid", {"flow": "grant", "key": "event.key"}]
     file.write_text(json.dumps([{"when": "Granted", "if": "has(event.author)", "then": then}]))
-    cluster.quipu("topic", "create", "grants", "-c", "streams=on")
-    publish("grants", {"amount": 5}, event_type="Granted", key="G-1")
-    rules = start_rules(cluster, file, "grants", "--from=start")
-    cluster.wait_committed("grants", 1, rules)
+    cluster.quipu("topic", "create", "stipends", "-c", "streams=on")
+    publish("stipends", {"amount": 5}, event_type="Granted", key="G-1")
+    rules = start_rules(cluster, file, "stipends", "--from=start")
+    cluster.wait_committed("stipends", 1, rules)
 
     definition = {"flow": "grant", "steps": [{"id": "used", "signal": "used", "timeout": "1h"}]}
     cluster.quipu("flow", "apply", "-", stdin=json.dumps(definition))
-    cluster.quipu("dlq", "redrive", "grants.dlq")
-    cluster.wait_committed("grants", 2, rules)
+    cluster.quipu("dlq", "redrive", "stipends.dlq")
+    cluster.wait_committed("stipends", 2, rules)
     assert WorkflowEngine().get_instance("grant/G-1")["input"] == {"amount": 5}
     assert len(cluster.events("GrantPaid")) == 1
-    assert len(cluster.events("grants.dlq")) == 1
+    assert len(cluster.events("stipends.dlq")) == 1
 
 
 def test_three_processes_that_are_killed_in_turn_store_each_tick_once(cluster):
