@@ -1,3 +1,4 @@
 //! Streams, aggregates, rules and sagas.
 
+mod labels;
 mod streams;

@@ -174,6 +174,10 @@ pub(super) fn append(stream: &v1::StreamRef, ids: &[&str]) -> v1::AppendStreamRe
     v1::AppendStreamRequest { stream: Some(stream.clone()), events, ..<_>::default() }
 }
 
+pub(super) fn list_streams(stream: &v1::StreamRef) -> v1::ListStreamsRequest {
+    v1::ListStreamsRequest { topic_id: stream.topic_id.clone(), ..<_>::default() }
+}
+
 pub(super) fn read_stream(stream: &v1::StreamRef) -> v1::ReadStreamRequest {
     v1::ReadStreamRequest { stream: Some(stream.clone()), from: Some(1), ..<_>::default() }
 }

@@ -1,5 +1,7 @@
 //! Converts the values of stream calls, which the client, the listener and the test broker all need.
 
+mod list;
+
 use quipu_types::Offset;
 use quipu_types::record::{Record, RecordHeader};
 use quipu_types::stream::{self, Appended, Entry, Expected, Page, StreamError, Write};

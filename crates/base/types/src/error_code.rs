@@ -151,6 +151,7 @@ error_codes! {
     StreamsOnly = 1926, "STREAMS_ONLY", "The topic is a store, which accepts only appends to its streams.";
     NotAStore = 1927, "NOT_A_STORE", "The topic was not created with `streams=on`, or the name is an alias.";
     EventIdInUse = 1928, "EVENT_ID_IN_USE", "The stream has some of the ids of the append, but not all; nothing was stored.";
+    InvalidListing = 1937, "INVALID_LISTING", "The filter, the limit or the cursor of a list of streams is invalid.";
     InvalidFlow = 1941, "INVALID_FLOW", "The definition of the flow is invalid, or a name, an input or a signal is invalid or exceeds \
          a limit.";
     UnknownFlow = 1942, "UNKNOWN_FLOW", "No flow has this name; store its definition with `quipu flow apply`.";

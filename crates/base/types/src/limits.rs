@@ -195,6 +195,10 @@ pub const STREAM_READ_BYTES_MAX: usize = 4 << 20;
 pub const LABEL_TEXT_BYTES_MAX: usize = 200;
 /// How long after its label's time an open stream is overdue. It outlasts a restart of its writers.
 pub const STREAM_OVERDUE_MS: i64 = 300_000;
+/// Maximum number of rows that one call for a list of streams examines. Appends wait meanwhile.
+pub const STREAM_LIST_ROWS_MAX: usize = 10_000;
+/// Maximum number of names that such a call reads. Each is a read of the log.
+pub const STREAM_LIST_NAMES_MAX: usize = 500;
 /// Maximum length of the id of an event.
 pub const EVENT_ID_BYTES_MAX: usize = 512;
 

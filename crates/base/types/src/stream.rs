@@ -2,6 +2,8 @@
 //! a write with [`Write`].
 
 mod label;
+mod labelled;
+mod list;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +22,8 @@ use crate::limits::{
 use crate::record::{BatchBuilder, PushError, Record, RecordHeader, ValidatedBatch};
 use crate::{Offset, OperationError, TimestampMs, partition_for_key};
 pub use label::{LABEL_HEADER, Label, Phase};
+pub use labelled::{Labelled, name_of};
+pub use list::{Count, Counts, Filter, Found, Listed, Order, Query};
 
 /// The header with the event's revision, in decimal. Only the leader writes it.
 pub const REVISION_HEADER: &str = "quipu-revision";
@@ -433,6 +437,9 @@ pub enum StreamError {
     )]
     #[op(InvalidAppend, reason, limit = LABEL_TEXT_BYTES_MAX)]
     Label { reason: &'static str },
+    #[error("the request for a list of streams is invalid: {reason}")]
+    #[op(InvalidListing, reason)]
+    Listing { reason: String },
     #[error(
         "stream {stream:?} has the id {id:?} at revision {revision} from a different write: repeat \
          a write unchanged, or use new ids"

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use crate::error::Result;
 use crate::kind::Kind;
 use crate::row::{self, Coverage, Row};
+use crate::streams::labels::{self, CLOSED, OPEN, TALLY};
 
 /// How many bytes of the log one step indexes. [`STEP_ROWS`] is the number of rows that one step
 /// checks for deletion. Both are small, because calls for the partition wait during a step.
@@ -88,7 +89,9 @@ impl Index {
         self.wanted = start.clamp(self.log_start(), end)..end;
 
         self.verify(handle, role)?;
-        if self.verified.is_some() && self.end() < self.log_start() {
+        // Labels are folded in the order of the log, so they allow no back-fill.
+        let starts_too_late = self.kind == Kind::Streams && self.starts_above(start);
+        if self.verified.is_some() && (starts_too_late || self.end() < self.log_start()) {
             self.clear()?;
         }
         Ok(())
@@ -185,6 +188,7 @@ impl Index {
         }
 
         let start = self.coverage.map_or(from, |it| it.start);
+        labels::fold(&self.table, handle, start, &derived.events, &mut rows)?;
         self.write(rows, Some(Coverage { start, end: derived.end, checksum: derived.checksum }))
     }
 
@@ -255,7 +259,7 @@ impl Index {
 
     /// Deletes some rows of erased records, from the key `from` on. Returns where to continue.
     pub(crate) fn remove(
-        &self,
+        &mut self,
         from: &[u8],
         is_erased: impl Fn(Offset) -> bool,
     ) -> Result<Option<Vec<u8>>> {
@@ -264,9 +268,17 @@ impl Index {
 
         let mut deletions = WriteBatch::new();
         for (key, value) in page {
-            if is_erased(self.kind.offset_of(&value)?) {
-                deletions.push(Change::Delete(key.into()));
+            let id = self.id;
+            let is_in = |section| labels::is_in_section(&key, id, section);
+            if !is_erased(self.kind.offset_of(&value)?) || is_in(TALLY) {
+                continue;
             }
+            // The index was behind and has missed the stream's deletion, so its tallies may be wrong.
+            if is_in(OPEN) || is_in(CLOSED) {
+                self.clear()?;
+                return Ok(None);
+            }
+            deletions.push(Change::Delete(key.into()));
         }
 
         self.table.write(deletions)?;

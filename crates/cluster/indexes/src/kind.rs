@@ -9,8 +9,8 @@ use quipu_types::{Offset, PartitionId, PartitionIndex, TopicName};
 
 use crate::delays::rows as delay_rows;
 use crate::error::{IndexError, Result};
-use crate::row::{self, Derived, Keys};
-use crate::streams::rows::{self as stream_rows, EventRow};
+use crate::row::{Derived, Keys};
+use crate::streams::rows as stream_rows;
 
 /// Identifies an index on a node.
 pub(crate) type IndexId = (Kind, PartitionId);
@@ -18,7 +18,7 @@ pub(crate) type IndexId = (Kind, PartitionId);
 /// A kind of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The events of a store, by stream and revision or id.
+    /// The events of a store, by stream and revision or id, and its labelled streams.
     Streams,
     /// The delayed and the withdrawn records of a topic with queues.
     Delays,
@@ -88,7 +88,7 @@ impl Kind {
     /// The offset of the record with which a row is trimmed or erased.
     pub(crate) fn offset_of(self, value: &[u8]) -> Result<Offset> {
         match self {
-            Self::Streams => Ok(row::decode::<EventRow>(value)?.offset),
+            Self::Streams => stream_rows::offset_of(value).ok_or_else(IndexError::malformed_row),
             Self::Delays => quipu_delivery::row_source(value).ok_or_else(IndexError::malformed_row),
         }
     }

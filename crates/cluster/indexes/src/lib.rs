@@ -31,4 +31,5 @@ pub use metrics::describe as describe_metrics;
 pub use quipu_kv::IndexLocation;
 pub use row::{Coverage, Row};
 pub use streams::StreamRows;
-pub use streams::rows::{EventRow, read_batches};
+pub use streams::rows::{EventRow, read_batches, read_event};
+pub use streams::scan::Scanned;

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quipu_types::record::Record;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId};
 
 use crate::error::{IndexError, Result};
@@ -49,10 +50,19 @@ impl Row for Coverage {
 pub(crate) struct Derived {
     /// Keys and values, in the order of the log.
     pub(crate) rows: Vec<(Vec<u8>, Bytes)>,
+    /// The events that can change a labelled stream: its first, and the last of each append.
+    pub(crate) events: Vec<(Offset, Record)>,
     /// The end of the last batch.
     pub(crate) end: Offset,
     /// The checksum of the last batch.
     pub(crate) checksum: u32,
+}
+
+impl Derived {
+    /// The rows of no batch.
+    pub(crate) fn at(end: Offset) -> Self {
+        Self { rows: Vec::new(), events: Vec::new(), end, checksum: 0 }
+    }
 }
 
 /// The first bytes of the keys of one kind.

@@ -1,13 +1,15 @@
 //! Lookups in the index of streams. All calls block.
 
+pub(crate) mod labels;
 pub(crate) mod rows;
+pub(crate) mod scan;
 #[cfg(test)]
 mod tests;
 
 use quipu_node::Route;
 use quipu_partition::PartitionHandle;
 use quipu_types::Offset;
-use quipu_types::stream::Head;
+use quipu_types::stream::{Head, Label, Labelled};
 
 use crate::error::{IndexError, Result};
 use crate::index::{Index, Role};
@@ -58,6 +60,20 @@ impl StreamRows<'_> {
     pub fn offset(&self, stream: &str, revision: u64) -> Result<Option<Offset>> {
         let row = self.retained(&rows::revision_key(self.0.id, stream.as_bytes(), revision))?;
         Ok(row.map(|row| row.offset))
+    }
+
+    /// `None` if the stream has no label, is deleted, or has lost its first event.
+    pub fn labelled(&self, stream: &str) -> Result<Option<Labelled>> {
+        let Some(first_offset) = self.offset(stream, 1)? else { return Ok(None) };
+        match self.0.get::<Labelled>(&labels::key(self.0.id, labels::OPEN, first_offset))? {
+            Some(open) => Ok(Some(open)),
+            None => self.0.get(&labels::key(self.0.id, labels::CLOSED, first_offset)),
+        }
+    }
+
+    /// The label of [`Self::labelled`].
+    pub fn label(&self, stream: &str) -> Result<Option<Label>> {
+        Ok(self.labelled(stream)?.map(|it| it.label))
     }
 
     /// Bisects for the first retained revision after one that was trimmed.

@@ -126,7 +126,7 @@ fn is_event(record: &Record, stream: &str, revision: u64) -> bool {
 }
 
 /// The memory of a decoded record, which exceeds its size in a response.
-fn size_bytes(record: &Record) -> usize {
+pub(crate) fn size_bytes(record: &Record) -> usize {
     let key_bytes = record.key.as_ref().map_or(0, |key| key.len());
     let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
     let mut bytes = size_of::<Record>() + key_bytes + value_bytes;

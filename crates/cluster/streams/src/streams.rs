@@ -16,6 +16,7 @@ use quipu_types::{PartitionId, ShardId};
 use tokio::sync::Mutex as AsyncMutex;
 
 use crate::error::StreamsError;
+use crate::metrics::ByPhase;
 
 /// How long a call waits for an index that is behind.
 const INDEXING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,6 +31,7 @@ pub struct Streams {
     pub(crate) indexes: Arc<Indexes>,
     write_locks: Mutex<BTreeMap<(PartitionId, Slot), WriteLock>>,
     confirmations: Mutex<BTreeMap<ShardId, Arc<Confirmations>>>,
+    pub(crate) census: Mutex<BTreeMap<PartitionId, ByPhase>>,
 }
 
 /// Lets concurrent calls share one confirmation of a shard's leadership. Each call takes a number
@@ -49,6 +51,7 @@ impl Streams {
             indexes: Arc::clone(indexes),
             write_locks: Mutex::default(),
             confirmations: Mutex::default(),
+            census: Mutex::default(),
         })
     }
 
@@ -59,13 +62,23 @@ impl Streams {
         name: &str,
         deadline: Deadline,
     ) -> Result<Route, StreamsError> {
+        let route = self.route_to_store(partition, deadline).await?;
+        // A store never gains partitions, so `partitions_first` is its current partition count.
+        stream::check_place(name, partition.index.get(), route.topic.partitions_first)?;
+        Ok(route)
+    }
+
+    /// Finds a partition, and checks that it belongs to a store.
+    pub async fn route_to_store(
+        &self,
+        partition: PartitionId,
+        deadline: Deadline,
+    ) -> Result<Route, StreamsError> {
         let known = self.node.image_with_partitions(once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         if !route.topic.config.is_store {
             return Err(StreamError::NotAStore { topic: route.topic.name.to_string() }.into());
         }
-        // A store never gains partitions, so `partitions_first` is its current partition count.
-        stream::check_place(name, partition.index.get(), route.topic.partitions_first)?;
         Ok(route)
     }
 

@@ -13,12 +13,15 @@
 //! # }
 //! ```
 
+mod list;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use quipu_proto::{Rpc, v1};
 use quipu_types::limits::BATCH_BYTES_MAX;
+pub use quipu_types::stream::{Count, Counts, Filter, Listed, Order};
 pub use quipu_types::stream::{Expected, LABEL_HEADER, Label, Phase};
 use quipu_types::stream::{ID_HEADER, StreamError, check_count, check_name};
 use quipu_types::{Effect, ErrorCode, TimestampMs, partition_for_key};
@@ -28,6 +31,7 @@ use crate::error::rejected;
 use crate::record::{NewRecord, Receipt, Record};
 use crate::shared::Shared;
 use crate::{Error, Result, TraceContext};
+pub use list::Listing;
 
 /// The `max` of a read that requests as many events as a page can have.
 const FULL_PAGE: u32 = 0;

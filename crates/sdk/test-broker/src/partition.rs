@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_delivery::{Command, MemoryIndex, Queues, Reply, Waiting};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
+use quipu_types::stream::Labelled;
 use quipu_types::{
     ErrorCode, LeaderEpoch, Offset, ProducerId, QueueId, Sequence, TimestampMs, limits,
 };
@@ -169,6 +170,18 @@ impl Partition {
     pub(crate) fn stream(&self, name: &str) -> &[(Offset, Record)] {
         let records = self.streams.get(name).map_or(&[][..], Vec::as_slice);
         &records[records.partition_point(|(offset, _)| offset.get() < self.log_start)..]
+    }
+
+    /// The labelled streams with their first events, in the order of the log.
+    pub(crate) fn labelled_streams(&self) -> Vec<(Labelled, &Record)> {
+        let mut streams = Vec::new();
+        for events in self.streams.keys().map(|name| self.stream(name)) {
+            if let Some(stream) = Labelled::fold(events) {
+                streams.push((stream, &events[0].1));
+            }
+        }
+        streams.sort_by_key(|(stream, _)| stream.first_offset);
+        streams
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {

@@ -74,6 +74,7 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Streams/Append" => call.unary(streams::append),
         "Streams/AppendEach" => call.streaming(streams::append_each),
         "Streams/Read" => call.unary(streams::read),
+        "Streams/List" => call.unary(streams::labels::list),
         "Streams/Delete" => call.unary(streams::delete),
         "Schemas/RegisterSchema" => call.unary(|state, request| state.registry.register(request)),
         "Schemas/Announce" => call.unary(|state, request| state.registry.announce(request)),

@@ -1,5 +1,7 @@
 //! The service `Streams`.
 
+pub(crate) mod labels;
+
 use std::sync::Arc;
 
 use futures::stream::BoxStream;

@@ -23,6 +23,7 @@ mod records;
 mod restore;
 mod schema_users;
 mod schemas;
+mod stream_lists;
 mod streams;
 mod topics;
 mod transactions;

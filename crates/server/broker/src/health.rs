@@ -417,11 +417,12 @@ impl Broker {
     }
 
     /// Removes from a metrics page the series of objects that were deleted or that another node now
-    /// measures, and adds the series of queues.
+    /// measures, and adds the series of queues and streams.
     #[must_use]
     pub fn finish_metrics_page(&self, page: &str) -> String {
         metrics::without_stale_series(page, &self.image(), self.groups().live())
             + &self.queues().render_metrics()
+            + &self.streams().render_metrics()
     }
 }
 

@@ -49,6 +49,7 @@ impl Broker {
         let hosting = Arc::new(hosting);
         indexes.start();
         let streams = Streams::new(&node, &indexes);
+        node.tasks.spawn("stream-census", OnExit::StopNode, Arc::clone(&streams).run_census());
         let schemas = Schemas::new(&node);
         let search = Search::new(&node, &hosting);
         let restorer = Restorer::new(&node, &groups);

@@ -156,6 +156,7 @@ fn of_streams(stream: &v1::StreamRef) -> Vec<Probe> {
         guarded(&["publish:fees"], v1::AppendEachRequest { request_id: 0, append }),
         guarded(&["publish:fees"], requests::append(stream, &["1"])),
         guarded(&["subscribe:fees"], requests::read_stream(stream)),
+        guarded(&["subscribe:fees"], requests::list_streams(stream)),
         guarded(&["delete:fees"], requests::delete_stream(stream)),
     ]
 }

@@ -48,6 +48,7 @@ pub(crate) fn derive(
     let to_stored =
         |(key, value): Row| (Keys::DELAYS.row(handle.id(), &[&key]), Bytes::from(value));
     Ok(Derived {
+        events: Vec::new(),
         rows: rows.into_iter().map(to_stored).collect(),
         end: last.end_offset(),
         checksum: stored_checksum(handle, &last),

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_partition::PartitionHandle;
-use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, RecordsIter};
+use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, Record, RecordsIter};
 use quipu_types::stream::{Entry, Head};
 use quipu_types::{Offset, PartitionId};
 use sha2::{Digest, Sha256};
@@ -52,7 +52,7 @@ pub(crate) fn derive(
     bytes_max: usize,
 ) -> Result<Derived> {
     let partition = handle.id();
-    let mut derived = Derived { rows: Vec::new(), end: offsets.start, checksum: 0 };
+    let mut derived = Derived::at(offsets.start);
 
     for (header, section) in read_batches(handle, offsets.start, bytes_max)? {
         if header.base_offset >= offsets.end {
@@ -72,8 +72,12 @@ pub(crate) fn derive(
             derived.rows.push((revision_key(partition, stream, head.revision), value.clone()));
             derived.rows.push((id_key(partition, stream, id), value.clone()));
             // The events of a batch belong to one stream, so the last one is its head.
-            if offset.plus(1) == derived.end {
+            let is_last = offset.plus(1) == derived.end;
+            if is_last {
                 derived.rows.push((head_key(partition, stream), value));
+            }
+            if is_last || head.revision == 1 {
+                derived.events.push((offset, record));
             }
         }
     }
@@ -93,6 +97,21 @@ pub fn read_batches(
     }))
 }
 
+/// The event of a stream at `offset`, unless it was trimmed or erased. Blocks.
+pub fn read_event(handle: &PartitionHandle, offset: Offset) -> Result<Option<Record>> {
+    if offset < handle.progress().log_start() {
+        return Ok(None);
+    }
+    let Some((header, section)) = read_batches(handle, offset, 0)?.next() else { return Ok(None) };
+    let mut records = RecordsIter::new(header, section).flatten();
+    Ok(records.find(|(at, _)| *at == offset).map(|(_, record)| record))
+}
+
+/// The offset with which every value in the index of streams starts.
+pub(crate) fn offset_of(mut value: &[u8]) -> Option<Offset> {
+    value.try_get_u64().ok().map(Offset::new)
+}
+
 pub(crate) fn head_key(partition: PartitionId, stream: &[u8]) -> Vec<u8> {
     Keys::STREAMS.row(partition, &[&[HEAD], &hash(stream, &[])])
 }
@@ -107,7 +126,7 @@ pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8
 
 /// The hash that stands for a stream's name and an event's id in a key. Keys must not contain the
 /// names, because RocksDB keeps deleted keys in its files, including those of erased streams.
-fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
+pub(crate) fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
     let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes())
         .chain_update(stream)
         .chain_update(id)

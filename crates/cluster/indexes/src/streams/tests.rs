@@ -1,3 +1,5 @@
+mod labelled;
+
 use std::sync::Arc;
 
 use quipu_disk::{Faults, FaultyDisk};

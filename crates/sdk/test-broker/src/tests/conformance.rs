@@ -3,6 +3,7 @@
 
 mod dead_letters;
 mod groups;
+mod labels;
 mod queues;
 mod records;
 mod streams;
@@ -102,6 +103,11 @@ suite! {
         a_receiver_follows_a_reset_and_new_partitions_until_the_queue_is_deleted,
         a_deleted_queue_is_created_again_only_on_request,
         a_queue_keeps_its_settings_until_it_is_altered,
+    ]
+    labels: [
+        each_condition_of_a_filter_selects_its_streams,
+        a_stream_that_changes_during_a_listing_appears_once,
+        invalid_listings_are_rejected,
     ]
     streams: [
         an_append_is_stored_only_if_the_stream_is_as_expected,

@@ -77,6 +77,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::InvalidReceipt
         | E::InvalidStream
         | E::InvalidAppend
+        | E::InvalidListing
         | E::InvalidFlow
         | E::InvalidRules
         | E::InvalidErasure

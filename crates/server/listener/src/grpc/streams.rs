@@ -10,7 +10,7 @@ use super::refusal::Refusal;
 use super::validate;
 
 pub(super) fn register(methods: &mut Methods) {
-    methods.unary(append).unary(read).unary(delete);
+    methods.unary(append).unary(read).unary(list).unary(delete);
 }
 
 pub(super) async fn append(
@@ -30,6 +30,16 @@ async fn read(call: Call, request: v1::ReadStreamRequest) -> Handled<v1::ReadStr
         call.caller.read_stream(&command, &call.fetch_quota(), call.deadline).await?;
     call.hold_until_written(permit);
     Ok(page.into())
+}
+
+async fn list(call: Call, request: v1::ListStreamsRequest) -> Handled<v1::ListStreamsResponse> {
+    let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
+    let partition = PartitionId::new(topic, validate::partition(request.partition));
+    let query = request.try_into()?;
+    let (found, permit) =
+        call.caller.list_streams(partition, query, &call.fetch_quota(), call.deadline).await?;
+    call.hold_until_written(permit);
+    Ok(found.into())
 }
 
 async fn delete(call: Call, request: v1::DeleteStreamRequest) -> Handled<v1::DeleteStreamResponse> {
