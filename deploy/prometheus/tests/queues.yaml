@@ -116,8 +116,8 @@ tests:
         exp_alerts:
           - exp_labels: {component: quipu, severity: warning, cluster: a, topic: fees, holder: billing}
             exp_annotations:
-              summary: 'Queue billing keeps retention from deleting records of fees'
-              description: 'In 2 partitions of topic fees, the unsettled records of queue billing have doubled the size, or will be deleted within a day.'
+              summary: 'The holder billing keeps retention from deleting records of fees'
+              description: 'In 2 partitions of topic fees, the records that are kept for billing have doubled the size, or will be deleted within a day. `quipu doctor` names the queue or the stream.'
               runbook_url: https://quipu.example/docs/runbooks/RetentionHeld.md
       - alertname: RetentionHeld
         eval_time: 25m

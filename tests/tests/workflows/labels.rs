@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::stream::{Expected, Filter, LABEL_HEADER, Label, Order, Phase};
-use quipu_client::{Client, NewRecord, NewTopic};
-use quipu_testkit::{Cluster, read_all, until};
+use quipu_client::{Client, ErrorCode, NewRecord, NewTopic};
+use quipu_testkit::{Cluster, ClusterOptions, metrics, read_all, until};
 
 use crate::cli::operator::Operator;
 use crate::cluster::recover::data;
@@ -111,6 +111,74 @@ async fn lists_equal_the_log_after_a_killed_leader_a_move_a_deleted_index_and_a_
     let cluster = Cluster::start().await?;
     Operator::of(&cluster)?.run(&["backup", "restore", &backup, "--yes"]).await?.good()?;
     extend_and_check(&cluster.client().await?, 4).await.context("a restore")?;
+    cluster.end();
+    Ok(())
+}
+
+/// Waits until retention has come up to a stream at `offset`, and has stopped there.
+async fn wait_until_held(client: &Client, store: &str, stream: &str, offset: u64) -> Result<()> {
+    until(store, WAIT, async || {
+        let holders = client.streams().count(store, &Filter::open()).await?.holders;
+        ensure!(holders.iter().any(|it| it.stream == stream), "{holders:?}");
+        let start = client.admin().describe_topic(store).await?.partitions[0].log_start;
+        ensure!(start == Some(offset), "the log starts at {start:?}");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: the shortest retention time is a minute"]
+async fn no_kind_of_trim_passes_a_held_stream() -> Result<()> {
+    let mut options = ClusterOptions::default();
+    options.settings.push("storage.retention-interval=300ms".to_owned());
+    let cluster = Cluster::start_with(options).await?;
+    let client = cluster.client().await?;
+    let admin = client.admin();
+
+    let stores = [
+        ("age", [("retention-time", "1m"), ("retention-waits", "0")]),
+        ("age-with-waits", [("retention-time", "1m"), ("retention-waits", "7d")]),
+        ("size", [("retention-bytes", "1MiB"), ("segment-bytes", "1MiB")]),
+    ];
+    for (store, settings) in stores {
+        let mut topic = NewTopic::store(store).partitions(1);
+        for (key, value) in settings {
+            topic = topic.set(key, value);
+        }
+        admin.create_topic(topic).await?;
+        label(&client, store, "first", "closed").await?;
+        label(&client, store, "second", "stuck 1").await?;
+        for _ in 0..8 {
+            client.publish(NewRecord::new(store, "x".repeat(600_000))).await?;
+        }
+    }
+
+    // Without a retention time, a closed stream is held for a day.
+    wait_until_held(&client, "size", "first", 0).await?;
+    client.streams().delete("size", "first", Expected::Any).await?;
+
+    for (store, _) in stores {
+        wait_until_held(&client, store, "second", 1).await?;
+
+        for before in [Some(2), None] {
+            let plain = admin.delete_records(store, 0, before).await;
+            let forced = admin.force_delete_records(store, 0, before).await;
+            let codes = [plain, forced].map(|result| result.err().and_then(|it| it.code()));
+            assert_eq!(codes, [Some(ErrorCode::StreamHeld); 2], "{store} {before:?}");
+        }
+    }
+
+    until("the census", WAIT, async || {
+        let overdue = metrics::sum(&cluster, "quipu_streams", &["phase=\"overdue\""]).await?;
+        let held = metrics::sum(&cluster, "quipu_retention_held_bytes", &[]).await?;
+        ensure!(overdue == 3.0 && held > 0.0, "{overdue} overdue streams hold {held} bytes");
+        Ok(())
+    })
+    .await?;
+
+    let refused = Operator::of(&cluster)?.run(&["topic", "delete", "age"]).await?;
+    ensure!(refused.stderr.contains("1 open stream"), "{refused:?}");
     cluster.end();
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::framework::leaders;
-use quipu_client::{Admin, Alias, GrownTopic, NewTopic, TopicChange, TopicDescription};
+use quipu_client::{Admin, Alias, Client, GrownTopic, NewTopic, TopicChange, TopicDescription};
 use quipu_insight::{flows, queues, retention};
 use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
@@ -23,7 +23,8 @@ use crate::{connect, output, queue, racks, waiting};
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
     connect::block_on(async {
-        let admin = connect::client(global).await?.admin();
+        let client = connect::client(global).await?;
+        let admin = client.admin();
         match verb {
             TopicVerb::Create { name, partitions, replication, config, dry_run, if_not_exists } => {
                 // 0 leaves the number of partitions to the policies and the default.
@@ -48,6 +49,9 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
             TopicVerb::Delete { name, yes } => {
                 warn_of(flows::topic_warning(&name));
+                if !yes {
+                    warn_of(open_streams(&client, &name).await);
+                }
                 let queues = if yes { Vec::new() } else { queues_of(&admin, &name).await };
                 let queue_list = format_queues(", and its ", queues.iter());
                 confirm(&name, yes, &format!("deletes the topic and all its events{queue_list}"))?;
@@ -146,6 +150,20 @@ async fn queues_of(admin: &Admin, topic: &str) -> Vec<queues::Status> {
         }
         Vec::new()
     })
+}
+
+/// Says how many streams of a store are open, if any are.
+async fn open_streams(client: &Client, topic: &str) -> Option<String> {
+    if !quipu_client::framework::topic(client, topic).await.ok()?.is_store {
+        return None;
+    }
+    match client.streams().count(topic, &stream::Filter::open()).await {
+        Ok(counts) if counts.total() == 0 => None,
+        Ok(counts) => {
+            Some(format!("the store has {}", output::counted(counts.total(), "open stream")))
+        }
+        Err(error) => Some(format!("the store's open streams are unknown: {error}")),
+    }
 }
 
 /// The names of queues after `prefix`, or nothing if there are none.

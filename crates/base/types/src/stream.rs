@@ -1,6 +1,7 @@
 //! Streams: the records of one key in a store. The leader and the test broker both check and decide
 //! a write with [`Write`].
 
+mod hold;
 mod label;
 mod labelled;
 mod list;
@@ -21,9 +22,10 @@ use crate::limits::{
 };
 use crate::record::{BatchBuilder, PushError, Record, RecordHeader, ValidatedBatch};
 use crate::{Offset, OperationError, TimestampMs, partition_for_key};
+pub use hold::Hold;
 pub use label::{LABEL_HEADER, Label, Phase};
 pub use labelled::{Labelled, name_of};
-pub use list::{Count, Counts, Filter, Found, Listed, Order, Query};
+pub use list::{Count, Counts, Filter, Found, Holder, Listed, Order, Query};
 
 /// The header with the event's revision, in decimal. Only the leader writes it.
 pub const REVISION_HEADER: &str = "quipu-revision";
@@ -202,6 +204,8 @@ pub struct Write {
     /// headers can take thirty times as much memory.
     events: ValidatedBatch,
     is_deletion: bool,
+    /// The phase of the label that the writer has set.
+    phase: Option<Phase>,
     author: Bytes,
 }
 
@@ -217,7 +221,7 @@ impl Write {
     ) -> Result<Self, StreamError> {
         check_name(&stream)?;
         check_count(events.len())?;
-        label::of_append(&events)?;
+        let phase = label::of_append(&events)?.map(|label| label.phase);
 
         let mut ids = Vec::new();
         let mut seen_ids = BTreeSet::new();
@@ -235,7 +239,15 @@ impl Write {
         }
 
         let events = builder.finish_plain();
-        Ok(Self { stream, expected, ids, events, is_deletion: false, author: ANONYMOUS.into() })
+        Ok(Self {
+            stream,
+            expected,
+            ids,
+            events,
+            is_deletion: false,
+            phase,
+            author: ANONYMOUS.into(),
+        })
     }
 
     /// Checks a deletion, whose final record gets the id `id`.
@@ -440,6 +452,25 @@ pub enum StreamError {
     #[error("the request for a list of streams is invalid: {reason}")]
     #[op(InvalidListing, reason)]
     Listing { reason: String },
+    #[error(
+        "stream {stream:?} is open, and cannot be deleted: close it first, or end its instance with \
+         `quipu flow cancel` or `quipu flow terminate`"
+    )]
+    #[op(StreamHeld, stream)]
+    Open { stream: String },
+    #[error(
+        "the stream that starts at offset {floor} of store {topic} is open, or closed less than the \
+         retention time ago (a day if that is unlimited): delete only earlier records, because no \
+         force passes it"
+    )]
+    #[op(StreamHeld, topic, floor)]
+    Held { topic: String, floor: u64 },
+    #[error(
+        "stream {stream:?} has expired, because it has lost its first event or closed more than \
+         half its retention time ago: use a new stream"
+    )]
+    #[op(StreamExpired, stream)]
+    Expired { stream: String },
     #[error(
         "stream {stream:?} has the id {id:?} at revision {revision} from a different write: repeat \
          a write unchanged, or use new ids"

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use quipu_consensus::{Role, StoppedAt};
 use quipu_metadata::Image;
 use quipu_node::metrics::TopicGauges;
@@ -21,6 +22,7 @@ use crate::erasure::Erasing;
 use crate::host::{Host, OpenShard};
 use crate::oldest::OldestRecords;
 use crate::opening::Opening;
+use crate::retention::stores::{FindFloor, StreamFloor};
 use crate::{compaction, reconcile, replicas, retention};
 
 /// What [`Hosting`] needs in addition to the node.
@@ -43,6 +45,7 @@ pub struct Hosting {
     catching_up: Arc<CatchingUp>,
     pacing: Arc<Pacing>,
     oldest: OldestRecords,
+    stream_floor: Arc<StreamFloor>,
     /// The steps of an erasure, which `quipu-erasure` runs.
     pub erasing: Erasing,
 }
@@ -60,6 +63,7 @@ impl ShardDuty for MemberDuty {
 /// Opens, receives, trims and compacts the shard's partitions.
 struct PartitionDuty {
     local: Arc<Node>,
+    stream_floor: Arc<StreamFloor>,
     damages: Arc<Damages>,
     interval: Duration,
 }
@@ -77,7 +81,8 @@ impl ShardDuty for PartitionDuty {
         tasks.spawn("reconcile", OnExit::StopNode, reconcile::run(local(), shard.clone()));
         let compaction = compaction::run(local(), damages, shard.clone(), self.interval);
         tasks.spawn("compaction", OnExit::StopNode, compaction);
-        let retention = retention::run(local(), shard.clone(), self.interval);
+        let streams = Arc::clone(&self.stream_floor);
+        let retention = retention::run(local(), shard.clone(), streams, self.interval);
         tasks.spawn("retention", OnExit::StopNode, retention);
         tasks.spawn("arrivals", OnExit::StopNode, arrivals::run(local(), shard.clone()));
     }
@@ -93,6 +98,7 @@ impl Hosting {
         let damages = Arc::<Damages>::default();
         let catching_up = Arc::<CatchingUp>::default();
         let pacing = Arc::<Pacing>::default();
+        let stream_floor = Arc::<StreamFloor>::default();
 
         arrivals::serve(node, Arc::clone(&damages), Arc::clone(&pacing));
         crate::backup::serve(node, Arc::clone(&damages));
@@ -105,6 +111,7 @@ impl Hosting {
         duties.push(Arc::new(PartitionDuty {
             local: local(),
             damages: Arc::clone(&damages),
+            stream_floor: Arc::clone(&stream_floor),
             interval,
         }));
 
@@ -128,6 +135,7 @@ impl Hosting {
             catching_up,
             pacing,
             oldest: OldestRecords::default(),
+            stream_floor,
             erasing,
         }
     }
@@ -139,6 +147,19 @@ impl Hosting {
         let members = Arc::new(MemberDuty(Arc::clone(node)));
         let host = Host::new(Arc::clone(node), opener, vec![members], Arc::default());
         node.tasks.spawn("host", OnExit::StopNode, host.run());
+    }
+
+    /// Sets how retention finds the first offset of a held stream below an offset. Only the first
+    /// call has an effect.
+    pub fn before_trimming_stores<F>(
+        &self,
+        find_floor: impl Fn(PartitionId, Offset) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<Option<Offset>, String>> + Send + 'static,
+    {
+        let find_floor: FindFloor =
+            Box::new(move |partition, to| find_floor(partition, to).boxed());
+        let _ = self.stream_floor.set(find_floor);
     }
 
     /// Delays an append while its partition is written too fast for its move out of `shard` to end.

@@ -6,11 +6,15 @@
 //! reports this in the group's metrics.
 //!
 //! Deletion by age waits for the partition's floor for a bounded time. Deletion by size never waits.
+//! Neither passes a held stream.
+
+pub(crate) mod stores;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quipu_metadata::{Image, TopicConfig};
 use quipu_node::Node;
 use quipu_node::metrics::DeletionReason;
@@ -22,6 +26,7 @@ use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use crate::reconcile;
+use stores::StreamFloor;
 
 /// Maximum number of a partition's segments that one pass deletes by age. This is more than any
 /// partition fills between passes. It is also few enough that, if the clocks are wrong, an operator
@@ -37,14 +42,19 @@ const COMPACTED_AGE_MIN_MS: u64 = 10_000;
 type IdleSince = BTreeMap<PartitionId, (Offset, TimestampMs)>;
 
 /// Applies retention to one shard periodically until cancelled.
-pub(crate) async fn run(local: Arc<Node>, shard: Shard, interval: Duration) {
+pub(crate) async fn run(
+    local: Arc<Node>,
+    shard: Shard,
+    streams: Arc<StreamFloor>,
+    interval: Duration,
+) {
     let mut idle_since = IdleSince::new();
     loop {
         tokio::time::sleep(interval).await;
         if !shard.is_ready_leader() {
             idle_since.clear();
         } else if let Some(now) = local.trusted_time() {
-            enforce_limits(&local, &shard, now, &mut idle_since).await;
+            enforce_limits(&local, &shard, &streams, now, &mut idle_since).await;
         }
     }
 }
@@ -52,7 +62,13 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard, interval: Duration) {
 /// Trims the partitions of a shard according to their retention limits. An active segment is sealed
 /// first if that allows records to be deleted. Normally a write seals the segment, but a full disk
 /// rejects writes.
-async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut IdleSince) {
+async fn enforce_limits(
+    local: &Node,
+    shard: &Shard,
+    streams: &StreamFloor,
+    now: TimestampMs,
+    idle_since: &mut IdleSince,
+) {
     let image = local.image();
     let partitions = partitions_with_rules(&image, shard);
     let previous = std::mem::take(idle_since);
@@ -72,9 +88,19 @@ async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_sinc
     // Determining the age of an active segment may require a disk read.
     let result = run_blocking(move || retention_actions(partitions, now, &since)).await;
     // If the job is lost, nothing is deleted before the next pass.
-    let Ok(actions) = result else { return };
+    let Ok((actions, store_trims)) = result else { return };
 
-    let commands = commands_for(local, &actions).await;
+    // The other topics go first, so that they do not wait for the index of a store.
+    execute(local, shard, &actions).await;
+    let checks = Vec::from_iter(store_trims.into_iter().map(|trim| trim.checked(streams)));
+    let checked = join_all(checks).await;
+    let actions = BTreeMap::from_iter(checked.into_iter().flatten());
+    execute(local, shard, &actions).await;
+}
+
+async fn execute(local: &Node, shard: &Shard, actions: &BTreeMap<PartitionId, RetentionAction>) {
+    let image = local.image();
+    let commands = commands_for(local, actions).await;
     for command in reconcile::send_commands(local, shard, commands).await {
         let partition = command.partition();
         let topic = image.topic_by_id(&partition.topic);
@@ -113,11 +139,30 @@ async fn commands_for(
 }
 
 /// The retention action for a partition.
+#[derive(Clone, Copy)]
 enum RetentionAction {
     Trim(Cut),
     /// Apply checks the floor again, because a queue may be created or reset in the meantime.
     TrimUnlessHeld(Cut),
     Seal,
+}
+
+/// A trim of a store, before its streams are consulted.
+struct StoreTrim {
+    handle: PartitionHandle,
+    action: RetentionAction,
+    /// Where the trim would end without [`AGED_SEGMENTS_MAX`].
+    expired_to: Offset,
+}
+
+impl StoreTrim {
+    async fn checked(self, streams: &StreamFloor) -> Option<(PartitionId, RetentionAction)> {
+        let Self { handle, mut action, expired_to } = self;
+        if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = &mut action {
+            *cut = stores::unheld_part(streams, &handle, *cut, expired_to).await?;
+        }
+        Some((handle.id(), action))
+    }
 }
 
 /// A partition's retention limits, and the rule for sealing its segments to enforce them.
@@ -128,6 +173,13 @@ struct Rules {
     /// How much longer the records from the floor on are kept.
     wait_ms: u64,
     floor: Option<Floor>,
+    is_store: bool,
+}
+
+impl Rules {
+    fn wait(self) -> Option<Wait> {
+        self.floor.map(|floor| Wait { floor, extra_ms: self.wait_ms })
+    }
 }
 
 /// The partitions of a shard, with their retention rules.
@@ -167,7 +219,7 @@ fn rules(config: &TopicConfig) -> Rules {
     let seal = Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms });
 
     let wait_ms = config.lifetime().held_ms().unwrap_or(0) - limits.age_ms.unwrap_or(0);
-    Rules { limits, seal, wait_ms, floor: None }
+    Rules { limits, seal, wait_ms, floor: None, is_store: config.is_store }
 }
 
 /// The age at which a segment is sealed if it no longer receives writes.
@@ -179,26 +231,38 @@ pub(crate) fn segment_age_ms(config: &TopicConfig) -> u64 {
     }
 }
 
-/// Determines the retention action for each partition.
+/// Determines the retention action for each partition. The trims of stores are returned apart.
 fn retention_actions(
     partitions: Vec<(PartitionHandle, Rules)>,
     now: TimestampMs,
     idle_since: &BTreeMap<PartitionId, TimestampMs>,
-) -> BTreeMap<PartitionId, RetentionAction> {
+) -> (BTreeMap<PartitionId, RetentionAction>, Vec<StoreTrim>) {
     let mut actions = BTreeMap::new();
+    let mut store_trims = Vec::new();
     for (handle, rules) in partitions {
         let partition = handle.id();
-        match retention_action(&handle, rules, now, idle_since.get(&partition).copied()) {
-            Ok(Some(action)) => {
-                actions.insert(partition, action);
+        let since = idle_since.get(&partition).copied();
+        match retention_action(&handle, rules, now, since) {
+            Ok(Some(
+                action @ (RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut)),
+            )) if rules.is_store => {
+                let whole =
+                    handle.retention_cut(rules.limits, rules.wait(), now, since, usize::MAX);
+                let expired_to = whole.ok().flatten().unwrap_or(cut).to;
+                store_trims.push(StoreTrim { handle, action, expired_to });
             }
-            Ok(None) => {}
+            Ok(action) => {
+                handle.set_held_by_stream(None);
+                if let Some(action) = action {
+                    actions.insert(partition, action);
+                }
+            }
             Err(error) => {
                 tracing::warn!(%partition, %error, "the age of a partition cannot be read");
             }
         }
     }
-    actions
+    (actions, store_trims)
 }
 
 fn retention_action(
@@ -207,9 +271,8 @@ fn retention_action(
     now: TimestampMs,
     idle_since: Option<TimestampMs>,
 ) -> Result<Option<RetentionAction>, ReadError> {
-    let wait = rules.floor.map(|floor| Wait { floor, extra_ms: rules.wait_ms });
     if let Some(cut) =
-        handle.retention_cut(rules.limits, wait, now, idle_since, AGED_SEGMENTS_MAX)?
+        handle.retention_cut(rules.limits, rules.wait(), now, idle_since, AGED_SEGMENTS_MAX)?
     {
         let passes_floor = rules.floor.is_some_and(|floor| floor.offset < cut.to);
         if rules.wait_ms == 0 || cut.records_by_size > 0 || passes_floor {

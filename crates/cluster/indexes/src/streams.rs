@@ -71,6 +71,11 @@ impl StreamRows<'_> {
         }
     }
 
+    /// Whether the index has met a label.
+    pub fn has_labels(&self) -> Result<bool> {
+        Ok(self.0.table.get(&labels::mark_key(self.0.id))?.is_some())
+    }
+
     /// The label of [`Self::labelled`].
     pub fn label(&self, stream: &str) -> Result<Option<Label>> {
         Ok(self.labelled(stream)?.map(|it| it.label))

@@ -72,6 +72,9 @@ pub const ERASURE_STATUS: u32 = 0x0160;
 /// Requests the last revision of a stream from its leader, or 0 if it is missing or deleted.
 pub const STREAM_HEAD: u32 = 0x0161;
 
+/// Requests from a leader the first offset of a held stream that a trim would pass, if there is one.
+pub const STREAM_FLOOR: u32 = 0x0162;
+
 /// Requests that a shard's leader apply a command to participants of a transaction. The response
 /// has one byte per participant.
 pub const PARTICIPATE: u32 = 0x0170;

@@ -51,14 +51,17 @@ const LOST: Metric = Metric {
 };
 const HELD: Metric = Metric {
     name: "quipu_retention_held_bytes",
-    help: "Bytes beyond their retention time that are kept for unsettled records, in the \
-           partitions that this node leads, by topic and holder.",
+    help: "Bytes beyond their retention time that are kept for unsettled records or held \
+           streams, in the partitions that this node leads, by topic and holder.",
 };
 const URGENT: Metric = Metric {
     name: "quipu_retention_urgent_holds",
     help: "Partitions that this node leads in which a hold on retention ends within a day or has \
            doubled the size, by topic and holder.",
 };
+
+/// The holder that stands for any stream. A stream's name may be personal data.
+const STREAMS_HOLDER: &str = "(streams)";
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
@@ -87,6 +90,16 @@ impl Queues {
         };
 
         for topic in self.node.image().topics.values() {
+            if topic.config.is_store {
+                let led = topic
+                    .placed()
+                    .filter_map(|(id, shard)| self.node.led_shard(shard).ok()?.partition(id));
+                let holds = Vec::from_iter(led.filter_map(|handle| handle.held_by_stream()));
+                let labels = format!("topic=\"{}\",holder=\"{STREAMS_HOLDER}\"", topic.name);
+                add(HELD, &labels, holds.iter().map(|it| it.bytes).sum::<u64>() as f64);
+                add(URGENT, &labels, holds.iter().filter(|it| it.is_urgent).count() as f64);
+            }
+
             for (name, queue) in &topic.queues {
                 let partitions = self.describe(topic, queue, Detail::Summary);
                 let summaries = || partitions.iter().map(|it| &it.summary);
@@ -145,10 +158,12 @@ pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
         let start = led.handle.progress().log_start();
         let totals_after: BTreeMap<_, _> = lost_totals(&led.state()).collect();
         let topic = led.topic.borrow();
+        // A flow holds its unfinished instances, so a deleted task belonged to a finished one.
+        let is_expected = topic.config.is_store && topic.name.as_str().starts_with("flow.");
         for (name, queue) in &topic.queues {
             let lost_before = totals_before.get(&queue.id).copied().unwrap_or(0);
             let lost_after = totals_after.get(&queue.id).copied().unwrap_or(0);
-            if lost_after > lost_before {
+            if lost_after > lost_before && !is_expected {
                 let activity = queues.activity(queue.id);
                 *activity.lost_at.lock() = Some(queues.node.clock.monotonic());
                 activity.lost.fetch_add(lost_after - lost_before, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use quipu_node::Route;
 use quipu_partition::{Slot, SlotCheck};
 use quipu_runtime::Deadline;
 use quipu_types::Offset;
-use quipu_types::stream::{Appended, StreamError, Write};
+use quipu_types::stream::{Appended, Hold, StreamError, Write};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StreamsError;
@@ -90,17 +90,30 @@ impl Streams {
         deadline: Deadline,
     ) -> Result<Comparison, StreamsError> {
         let write = Arc::clone(write);
+        let hold = write.affects_hold().then(|| self.hold(route, self.node.cluster_time()));
         let compare = move |index: &StreamRows<'_>, _| {
             let head = index.head(write.stream())?;
             let stored_events = write
                 .ids()
                 .map(|id| index.find(write.stream(), id))
                 .collect::<Result<Vec<_>, _>>()?;
-            match write.decide(head, &stored_events)? {
-                Some(earlier) => Ok(Comparison::Duplicate(earlier)),
-                None => Ok(Comparison::New { head: head.revision, checked_at: index.end() }),
+            if let Some(earlier) = write.decide(head, &stored_events)? {
+                return Ok(Comparison::Duplicate(earlier));
             }
+            if let Some(hold) = hold
+                && head.revision > 0
+            {
+                check_hold(index, &write, hold)?;
+            }
+            Ok(Comparison::New { head: head.revision, checked_at: index.end() })
         };
         self.look_up(route, deadline, compare).await
     }
+}
+
+/// Checks a write to a stream that exists.
+fn check_hold(index: &StreamRows<'_>, write: &Write, hold: Hold) -> Result<(), StreamsError> {
+    let current = index.labelled(write.stream())?;
+    let is_truncated = current.is_none() && index.offset(write.stream(), 1)?.is_none();
+    Ok(hold.check(write, current.as_ref(), is_truncated)?)
 }

@@ -3,12 +3,14 @@
 //! - Must not know: sockets, protocols, permissions, the checks of a batch.
 //! - Tasks: one per node (`stream-census`). `quipu-indexes` keeps the index of streams.
 //! - Architecture invariants: a write relies on the index only through its [`SlotCheck`]; a read and
-//!   a rejection are returned only after a quorum has confirmed the leader.
+//!   a rejection are returned only after a quorum has confirmed the leader; every trim of a
+//!   store first asks [`Streams::floor`].
 //! - Start reading at [`Streams::decide`].
 
 mod census;
 mod decide;
 mod error;
+mod floor;
 mod list;
 mod metrics;
 mod read;

@@ -6,7 +6,7 @@ use quipu_indexes::{Scanned, StreamRows, read_event};
 use quipu_node::Route;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
-use quipu_types::stream::{Found, Query};
+use quipu_types::stream::{Found, Holder, Query, name_of};
 
 use crate::error::StreamsError;
 use crate::read::size_bytes;
@@ -71,8 +71,21 @@ fn read_names(matches: Matches, bytes_max: usize) -> Result<(Found, usize), Stre
         found.add(&query, stream, &first);
     }
 
+    if query.streams_max.is_none() && found.cursor.is_none() {
+        found.counts.holders.extend(holder(&handle)?);
+    }
     for count in &found.counts.labels {
         bytes += size_of_val(count) + count.text.len();
     }
     Ok((found, bytes))
+}
+
+fn holder(handle: &PartitionHandle) -> Result<Option<Holder>, StreamsError> {
+    let Some(held) = handle.held_by_stream() else { return Ok(None) };
+    Ok(read_event(handle, held.floor)?.map(|first| Holder {
+        partition: handle.id().index.get(),
+        stream: name_of(&first),
+        bytes: held.bytes,
+        is_urgent: held.is_urgent,
+    }))
 }

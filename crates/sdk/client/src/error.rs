@@ -317,6 +317,8 @@ impl Error {
                 code,
                 ErrorCode::TopicExists
                     | ErrorCode::RecordsHeld
+                    | ErrorCode::StreamHeld
+                    | ErrorCode::StreamExpired
                     | ErrorCode::GroupNotEmpty
                     | ErrorCode::QueueConflict
                     | ErrorCode::QueueDeleted

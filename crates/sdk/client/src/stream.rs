@@ -21,7 +21,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_proto::{Rpc, v1};
 use quipu_types::limits::BATCH_BYTES_MAX;
-pub use quipu_types::stream::{Count, Counts, Filter, Listed, Order};
+pub use quipu_types::stream::{Count, Counts, Filter, Holder, Listed, Order};
 pub use quipu_types::stream::{Expected, LABEL_HEADER, Label, Phase};
 use quipu_types::stream::{ID_HEADER, StreamError, check_count, check_name};
 use quipu_types::{Effect, ErrorCode, TimestampMs, partition_for_key};
@@ -171,7 +171,7 @@ impl Streams {
     /// topic still see its events.
     ///
     /// # Errors
-    /// `STREAM_CONFLICT`.
+    /// `STREAM_CONFLICT`; `STREAM_HELD` if its [`Label`] is open.
     pub async fn delete(&self, store: &str, stream: &str, expected: Expected) -> Result<u64> {
         let id = Uuid::now_v7();
         let expected = Some(expected.into());

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_delivery::{Command, MemoryIndex, Queues, Reply, Waiting};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
-use quipu_types::stream::Labelled;
+use quipu_types::stream::{Hold, Labelled};
 use quipu_types::{
     ErrorCode, LeaderEpoch, Offset, ProducerId, QueueId, Sequence, TimestampMs, limits,
 };
@@ -199,6 +199,14 @@ impl Partition {
         self.queues
             .floor()
             .filter(|(floor, _)| floor.get() < before && before <= self.high_watermark)
+    }
+
+    /// The first offset of the oldest held stream, if [`Self::trim`] would pass it.
+    pub(crate) fn held_stream_below(&self, before: Option<u64>, hold: Hold) -> Option<u64> {
+        let before = before.unwrap_or(self.high_watermark);
+        let (held, _) = self.labelled_streams().into_iter().find(|(it, _)| hold.covers(it))?;
+        let floor = held.first_offset.get();
+        (floor < before && before <= self.high_watermark).then_some(floor)
     }
 
     /// Deletes the records below `before`, or all records. Returns the new log start.

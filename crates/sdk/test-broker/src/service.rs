@@ -37,7 +37,8 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Admin/DeleteTopic" => call.unary(|state, request| state.topics.delete(request)),
         "Admin/DeleteRecords" => call.unary(|state, request| {
             state.take_census();
-            Ok(state.topics.trim(request))
+            let now = state.clock.now();
+            Ok(state.topics.trim(request, now))
         }),
         "Log/InitProducer" => call.unary(|state, _: v1::InitProducerRequest| {
             state.producer_ids += 1;

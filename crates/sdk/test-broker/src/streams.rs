@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt};
 use quipu_proto::v1;
 use quipu_types::record::Record;
 use quipu_types::stream::{
-    Appended, Entry, Head, Page, StreamError, Write, check_place, page_bytes_max,
+    Appended, Entry, Head, Hold, Labelled, Page, StreamError, Write, check_place, page_bytes_max,
 };
 use quipu_types::{ErrorCode, Offset};
 use tonic::{Status, Streaming};
@@ -82,6 +82,7 @@ pub(crate) fn read(
 fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<Appended> {
     let now = state.clock.now();
     let topic = find_store(state, stream)?;
+    let hold = Hold::new(topic.config.lifetime().retention_ms, now);
     let events = topic.partition_mut(stream.partition)?.stream(&stream.name);
 
     let find_event = |id| {
@@ -95,6 +96,10 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
     let stored_ids = Vec::from_iter(write.ids().map(find_event));
     if let Some(earlier_append) = write.decide(head, &stored_ids)? {
         return Ok(earlier_append);
+    }
+    if write.affects_hold() {
+        let is_truncated = head_at(events.first()).revision > 1;
+        hold.check(write, Labelled::fold(events).as_ref(), is_truncated)?;
     }
 
     let batch = write.batch(head.revision, now)?.with_log_append_time(now);

@@ -7,6 +7,7 @@ use quipu_delivery::Command;
 use quipu_proto::v1;
 use quipu_types::queue::{QueueError, Queues};
 use quipu_types::record::TimestampType;
+use quipu_types::stream::{Hold, StreamError};
 use quipu_types::{
     ErrorCode, InvalidTopicName, PartitionId, PartitionIndex, TimestampMs, TopicId, TopicName,
     limits,
@@ -246,11 +247,15 @@ impl Topics {
         Ok(v1::DeleteTopicResponse { topic_id: id_bytes(topic.id), error: None })
     }
 
-    pub(crate) fn trim(&mut self, request: v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse {
+    pub(crate) fn trim(
+        &mut self,
+        request: v1::DeleteRecordsRequest,
+        now: TimestampMs,
+    ) -> v1::DeleteRecordsResponse {
         let mut results = Vec::new();
         for v1::DeleteRecordsTarget { topic, partition, before_offset } in request.targets {
             results.push(
-                match self.trim_partition(&topic, partition, before_offset, request.force) {
+                match self.trim_partition(&topic, partition, before_offset, request.force, now) {
                     Ok(log_start) => {
                         v1::DeleteRecordsResult { topic, partition, log_start, error: None }
                     }
@@ -273,8 +278,13 @@ impl Topics {
         partition: u32,
         before: Option<u64>,
         is_forced: bool,
+        now: TimestampMs,
     ) -> Result<u64> {
         let topic = self.named_mut(topic)?;
+        let hold = Hold::new(topic.config.lifetime().retention_ms, now);
+        if let Some(floor) = topic.partition_mut(partition)?.held_stream_below(before, hold) {
+            return Err(StreamError::Held { topic: topic.name.to_string(), floor }.into());
+        }
         if !is_forced
             && let Some((floor, holder)) = topic.partition_mut(partition)?.floor_below(before)
         {

@@ -5,7 +5,9 @@ use quipu_node::metrics::DeletionReason;
 use quipu_node::{BoundsError, Payload, Route, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl};
+use quipu_streams::StreamsError;
 use quipu_types::queue::QueueError;
+use quipu_types::stream::StreamError;
 use quipu_types::{NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId};
 
 use crate::Broker;
@@ -37,6 +39,9 @@ pub enum DeleteRecordsError {
     /// A queue still needs the records.
     #[error(transparent)]
     Held(QueueError),
+    /// A stream holds the records, or the leader cannot tell whether one does.
+    #[error(transparent)]
+    Streams(#[from] StreamsError),
     /// The offset is above the high watermark.
     #[error("offset {asked} is out of range: the partition has {log_start} up to {high_watermark}")]
     #[op(OffsetOutOfRange, effect = None, offset = asked, log_start, high_watermark)]
@@ -51,7 +56,7 @@ pub enum DeleteRecordsError {
     /// This node is the leader, but a quorum did not confirm its leadership.
     #[error(transparent)]
     Bounds(BoundsError),
-    /// The request to the leader for the partition's bounds failed. It only reads.
+    /// The request to the leader for the partition's bounds or floor failed. It changes nothing.
     #[error("query node {node}, the partition's leader: {source}")]
     #[op(CallError::Deadline => DeadlineExceeded, effect = None, retry = RETRY_LATER, node)]
     #[op(_ => LeaderUnknown, effect = None, retry = RETRY_LATER, node)]
@@ -80,6 +85,11 @@ fn control_message(error: &ControlError) -> String {
     }
 }
 
+fn undecodable(node: NodeId) -> DeleteRecordsError {
+    let source = CallError::Refused("the response cannot be decoded".to_owned());
+    DeleteRecordsError::Call { node, source }
+}
+
 impl Broker {
     /// Advances the log start of a partition and returns it. Records below it become unreadable
     /// immediately. Any node accepts the call and forwards it to the shard's leader.
@@ -96,12 +106,12 @@ impl Broker {
         let topic = &target.topic;
         let index = target.partition;
         check_changeable(topic)?;
-        let Route { partition, shard, .. } =
+        let Route { partition, shard, topic: record, .. } =
             self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
 
         // To delete everything, use the highest offset: apply caps it at the current high
         // watermark.
-        let to = target.before.unwrap_or(Offset::new(u64::MAX));
+        let mut to = target.before.unwrap_or(Offset::new(u64::MAX));
         let bounds = self.bounds(partition, shard, deadline).await?;
         let log_start = bounds.log_start();
         let high_watermark = bounds.high_watermark();
@@ -109,6 +119,17 @@ impl Broker {
             && asked > high_watermark
         {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
+        }
+
+        if record.config.is_store {
+            // A stream that starts after the check must stay.
+            to = to.min(high_watermark);
+            if let Some(floor) = Box::pin(self.stream_floor(partition, shard, to, deadline)).await?
+            {
+                let error = StreamError::Held { topic: topic.clone(), floor: floor.get() };
+                tracing::info!(partition = %partition.index, %error, "a trim was rejected");
+                return Err(StreamsError::Rejected(error).into());
+            }
         }
 
         let outcome = if target.is_forced {
@@ -177,6 +198,23 @@ impl Broker {
         }
     }
 
+    /// The first offset of a held stream below `to`, according to the partition's leader.
+    async fn stream_floor(
+        &self,
+        partition: PartitionId,
+        shard: ShardId,
+        to: Offset,
+        deadline: Deadline,
+    ) -> Result<Option<Offset>, DeleteRecordsError> {
+        let Err(RouteError::NotLeader { leader: Some(node) }) = self.node.led_shard(shard) else {
+            return Ok(self.streams().floor(partition, to, deadline).await?);
+        };
+        let payload = (partition, to).encode();
+        let call = self.node.consensus.call(node, calls::STREAM_FLOOR, payload, deadline);
+        let response = call.await.map_err(|source| DeleteRecordsError::Call { node, source })?;
+        <Option<Offset>>::decode(response).ok_or_else(|| undecodable(node))
+    }
+
     fn count_deleted(&self, partition: PartitionId, records: u64) {
         if let Some(topic) = self.image().topic_by_id(&partition.topic) {
             // Count no bytes here. The bytes that are freed depend on when retention deletes the
@@ -202,10 +240,7 @@ impl Broker {
                     self.node.consensus.call(node, calls::PARTITION_BOUNDS, payload, deadline);
                 let response =
                     call.await.map_err(|source| DeleteRecordsError::Call { node, source })?;
-                Progress::decode(response).ok_or_else(|| {
-                    let source = CallError::Refused("the response cannot be decoded".to_owned());
-                    DeleteRecordsError::Call { node, source }
-                })
+                Progress::decode(response).ok_or_else(|| undecodable(node))
             }
             Err(error) => Err(error.into()),
         }

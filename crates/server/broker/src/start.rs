@@ -48,8 +48,7 @@ impl Broker {
 
         let hosting = Arc::new(hosting);
         indexes.start();
-        let streams = Streams::new(&node, &indexes);
-        node.tasks.spawn("stream-census", OnExit::StopNode, Arc::clone(&streams).run_census());
+        let streams = start_streams(&node, &indexes, &hosting);
         let schemas = Schemas::new(&node);
         let search = Search::new(&node, &hosting);
         let restorer = Restorer::new(&node, &groups);
@@ -113,4 +112,19 @@ impl Broker {
         );
         broker
     }
+}
+
+fn start_streams(node: &Arc<Node>, indexes: &Arc<Indexes>, hosting: &Hosting) -> Arc<Streams> {
+    let streams = Streams::new(node, indexes);
+    streams.serve_peers();
+    node.tasks.spawn("stream-census", OnExit::StopNode, Arc::clone(&streams).run_census());
+
+    let node = Arc::clone(node);
+    let shared = Arc::clone(&streams);
+    hosting.before_trimming_stores(move |partition, to| {
+        let streams = Arc::clone(&shared);
+        let deadline = node.commit_deadline();
+        async move { streams.floor(partition, to, deadline).await.map_err(|it| it.to_string()) }
+    });
+    streams
 }

@@ -1,5 +1,6 @@
 //! The floor: the lowest offset of a partition that is still needed. Retention by age waits for it
 //! for a bounded time, and a trim on request passes it only if forced.
+//! Nothing passes the held streams of a store, which its leader finds in the index.
 
 use quipu_delivery::Queues;
 use quipu_segment::Extent;
@@ -52,6 +53,28 @@ pub struct Held {
     pub is_urgent: bool,
 }
 
+/// The segments that retention would have deleted without the held streams of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeldByStream {
+    /// The first offset of the oldest held stream.
+    pub floor: Offset,
+    pub bytes: u64,
+    /// Whether the hold has doubled the partition.
+    pub is_urgent: bool,
+}
+
+impl HeldByStream {
+    /// `young_bytes` is the size of the segments that retention keeps in any case.
+    #[must_use]
+    pub fn new(floor: Offset, bytes: u64, young_bytes: u64) -> Self {
+        Self { floor, bytes, is_urgent: has_doubled(bytes, young_bytes) }
+    }
+}
+
+fn has_doubled(held_bytes: u64, young_bytes: u64) -> bool {
+    held_bytes >= young_bytes.max(URGENT_BYTES_MIN)
+}
+
 impl Wait {
     /// Advances the timestamps of the segments that are older than `age_ms` and still needed, so
     /// that they reach that age when the wait ends.
@@ -79,8 +102,7 @@ impl Wait {
         let ends_at_ms = aged.first()?.max_timestamp?.get().saturating_add_unsigned(age_ms);
         let ends_in_ms = u64::try_from(ends_at_ms.saturating_sub(now.get())).unwrap_or(0);
         let bytes = total_bytes(aged);
-        let has_doubled = bytes >= total_bytes(young).max(URGENT_BYTES_MIN);
-        let is_urgent = has_doubled || ends_in_ms <= NOTICE_MS;
+        let is_urgent = has_doubled(bytes, total_bytes(young)) || ends_in_ms <= NOTICE_MS;
         Some(Held { holder: self.floor.holder, bytes, ends_in_ms, is_urgent })
     }
 }

@@ -15,7 +15,7 @@ use quipu_types::{Offset, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
 use crate::error::ReadError;
-use crate::floor::{Floor, Held, Wait};
+use crate::floor::{Floor, Held, HeldByStream, Wait};
 use crate::retention::{self, Cut, Limits, SealRule};
 pub(crate) use committed::SharedTransactions;
 use committed::StableView;
@@ -29,6 +29,7 @@ pub struct PartitionHandle {
     pub(crate) transactions: Arc<SharedTransactions>,
     log: SegmentReader,
     held: watch::Sender<Option<Held>>,
+    held_by_stream: watch::Sender<Option<HeldByStream>>,
 }
 
 impl PartitionHandle {
@@ -40,7 +41,16 @@ impl PartitionHandle {
         log: SegmentReader,
     ) -> Self {
         let held = watch::Sender::new(None);
-        Self { id, published, queues, transactions: Arc::new(transactions), log, held }
+        let held_by_stream = watch::Sender::new(None);
+        Self {
+            id,
+            published,
+            queues,
+            transactions: Arc::new(transactions),
+            log,
+            held,
+            held_by_stream,
+        }
     }
 
     /// Which partition this is.
@@ -345,6 +355,17 @@ impl PartitionHandle {
     #[must_use]
     pub fn held(&self) -> Option<Held> {
         *self.held.borrow()
+    }
+
+    /// What the last pass of retention kept because of a stream.
+    #[must_use]
+    pub fn held_by_stream(&self) -> Option<HeldByStream> {
+        *self.held_by_stream.borrow()
+    }
+
+    /// Sets [`Self::held_by_stream`].
+    pub fn set_held_by_stream(&self, held: Option<HeldByStream>) {
+        self.held_by_stream.send_replace(held);
     }
 
     /// Returns the prefix that retention may delete at `now`; see [`retention::cut`]. `idle_since`

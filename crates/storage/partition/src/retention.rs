@@ -68,6 +68,24 @@ pub struct Cut {
     pub bytes_by_size: u64,
 }
 
+impl Cut {
+    /// The part below `floor`, if there is one. The rest has `kept_bytes`.
+    #[must_use]
+    pub fn below(self, floor: Offset, kept_bytes: u64) -> Option<Self> {
+        let kept_records = self.to.get().saturating_sub(floor.get());
+        let records = (self.records_by_age + self.records_by_size).saturating_sub(kept_records);
+        let bytes = (self.bytes_by_age + self.bytes_by_size).saturating_sub(kept_bytes);
+        let rest = Self {
+            to: self.to.min(floor),
+            records_by_age: self.records_by_age.min(records),
+            records_by_size: records.saturating_sub(self.records_by_age),
+            bytes_by_age: self.bytes_by_age.min(bytes),
+            bytes_by_size: bytes.saturating_sub(self.bytes_by_age),
+        };
+        (records > 0).then_some(rest)
+    }
+}
+
 /// Returns the prefix that may be deleted, given the segments oldest first. `aged_segments_max`
 /// limits how many segments one call deletes by age, so that a clock jump does not empty a log in
 /// one step.

@@ -182,8 +182,8 @@ groups:
           severity: warning
           component: quipu
         annotations:
-          summary: 'Queue {{ $labels.holder }} keeps retention from deleting records of {{ $labels.topic }}'
-          description: 'In {{ $value }} partitions of topic {{ $labels.topic }}, the unsettled records of queue {{ $labels.holder }} have doubled the size, or will be deleted within a day.'
+          summary: 'The holder {{ $labels.holder }} keeps retention from deleting records of {{ $labels.topic }}'
+          description: 'In {{ $value }} partitions of topic {{ $labels.topic }}, the records that are kept for {{ $labels.holder }} have doubled the size, or will be deleted within a day. `quipu doctor` names the queue or the stream.'
           runbook_url: https://quipu.example/docs/runbooks/RetentionHeld.md
 
   # Metrics reported by services that use the client crate.

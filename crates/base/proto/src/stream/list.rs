@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quipu_types::limits::STREAM_LIST_NAMES_MAX;
-use quipu_types::stream::{Count, Counts, Filter, Found, Listed, Order, Phase, Query, StreamError};
+use quipu_types::stream::{
+    Count, Counts, Filter, Found, Holder, Listed, Order, Phase, Query, StreamError,
+};
 use quipu_types::{Offset, TimestampMs};
 
 use crate::v1;
@@ -68,8 +70,13 @@ impl From<Found> for v1::ListStreamsResponse {
         let labels = counts.labels.into_iter().map(|Count { phase, text, streams, overdue }| {
             v1::StreamCount { phase: phase.as_str().to_owned(), text, streams, overdue }
         });
+        let holders =
+            counts.holders.into_iter().map(|Holder { partition, stream, bytes, is_urgent }| {
+                v1::StreamHolder { partition, stream, bytes, is_urgent }
+            });
         Self {
             streams: streams.collect(),
+            holders: holders.collect(),
             counts: labels.collect(),
             cursor: cursor.map(Offset::get),
             now_ms: now.get(),
@@ -85,6 +92,9 @@ impl TryFrom<v1::ListStreamsResponse> for Found {
         let mut counts = Counts::default();
         for v1::StreamCount { phase, text, streams, overdue } in response.counts {
             counts.add(Count { phase: parse_phase(&phase)?, text, streams, overdue });
+        }
+        for v1::StreamHolder { partition, stream, bytes, is_urgent } in response.holders {
+            counts.holders.push(Holder { partition, stream, bytes, is_urgent });
         }
 
         let mut streams = Vec::new();

@@ -158,11 +158,26 @@ pub struct Count {
     pub overdue: u64,
 }
 
+/// A stream that keeps retention from deleting records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// Its partition.
+    pub partition: u32,
+    /// Its name.
+    pub stream: String,
+    /// The size of the segments that retention would delete if no stream were held.
+    pub bytes: u64,
+    /// Whether that is at least half of the partition, and 256 MiB.
+    pub is_urgent: bool,
+}
+
 /// Numbers of streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// In the order of phase and text.
     pub labels: Vec<Count>,
+    /// At most one for each partition, whatever the filter.
+    pub holders: Vec<Holder>,
 }
 
 impl Counts {

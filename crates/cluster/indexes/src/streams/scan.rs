@@ -1,9 +1,9 @@
 //! Searches the labelled streams of a partition, one block of first offsets at a time.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use quipu_types::limits::STREAM_LIST_ROWS_MAX;
-use quipu_types::stream::{Count, Filter, Found, Labelled, Order, Phase, Query};
+use quipu_types::stream::{Count, Filter, Found, Hold, Labelled, Order, Phase, Query};
 use quipu_types::{Offset, TimestampMs};
 
 use super::StreamRows;
@@ -62,6 +62,27 @@ impl StreamRows<'_> {
             }
         }
         Ok(Scanned { found, unnamed })
+    }
+
+    /// Searches one block for the first held stream that starts in `offsets`. Breaks with its first
+    /// offset, or with `None` if there is none. Otherwise, returns the offsets that remain.
+    pub fn first_held(
+        &self,
+        offsets: Range<Offset>,
+        hold: Hold,
+    ) -> Result<ControlFlow<Option<Offset>, Range<Offset>>> {
+        let sections = [CLOSED, OPEN];
+        let mut rest = offsets.start.max(self.0.log_start())..offsets.end;
+        let Some(block) = self.next_block(&sections, &mut rest, Order::OldestFirst)? else {
+            return Ok(ControlFlow::Break(None));
+        };
+
+        let every_stream = Query { streams_max: Some(usize::MAX), ..Query::default() };
+        let (streams, _) = self.read_block(&sections, &block, &every_stream)?;
+        Ok(match streams.iter().find(|stream| hold.covers(stream)) {
+            Some(held) => ControlFlow::Break(Some(held.first_offset)),
+            None => ControlFlow::Continue(rest),
+        })
     }
 
     /// The streams of a block in the query's order. Tallies replace the closed ones if they can.

@@ -91,6 +91,7 @@ impl Streams {
         let mut counts = Counts::default();
         while parts.iter().any(Part::needs_call) {
             for (_, found) in self.call_parts(store, &request, &mut parts).await? {
+                counts.holders.extend(found.counts.holders);
                 for count in found.counts.labels {
                     counts.add(count);
                 }

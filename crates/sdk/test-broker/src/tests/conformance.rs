@@ -108,6 +108,8 @@ suite! {
         each_condition_of_a_filter_selects_its_streams,
         a_stream_that_changes_during_a_listing_appears_once,
         invalid_listings_are_rejected,
+        a_held_stream_is_not_trimmed_and_an_open_one_is_not_deleted,
+        a_partly_trimmed_stream_has_expired_and_its_key_is_free_once_it_is_gone,
     ]
     streams: [
         an_append_is_stored_only_if_the_stream_is_as_expected,

@@ -133,6 +133,8 @@ fn status_code(code: ErrorCode) -> Code {
         | E::LevelUnsupported
         | E::WrongCluster
         | E::RecordsHeld
+        | E::StreamHeld
+        | E::StreamExpired
         | E::GroupNotEmpty
         | E::UnknownMember
         | E::StaleMemberEpoch

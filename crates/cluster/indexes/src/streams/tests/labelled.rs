@@ -1,11 +1,12 @@
 //! The rows of labelled streams, against a fold of the log.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use quipu_partition::Partition;
 use quipu_types::record::{Record, RecordHeader};
 use quipu_types::stream::{
-    Counts, Expected, Filter, Found, ID_HEADER, LABEL_HEADER, Labelled, Order, Query, Write,
+    Counts, Expected, Filter, Found, Hold, ID_HEADER, LABEL_HEADER, Labelled, Order, Query, Write,
 };
 use quipu_types::{LeaderEpoch, Offset, TimestampMs};
 use tempfile::TempDir;
@@ -158,5 +159,29 @@ fn closed_streams_are_counted_without_reading_their_rows() {
         let query = Query { filter: Filter { older, ..Filter::default() }, ..Query::default() };
         let (_, counts, calls) = store.answer(&database, query);
         assert_eq!((counts.total(), calls), (8_200, expected_calls));
+    }
+}
+
+#[test]
+fn the_floor_is_the_first_stream_that_is_open_or_has_closed_recently() {
+    let mut store = Store::new();
+    store.append("long", 1_000, "open");
+    for name in ["a", "b", "c", "d"] {
+        store.append(name, 1_000, "closed");
+    }
+    store.append("stuck", 1, "stuck");
+    store.append("long", 1, "closed");
+    let dir = TempDir::new().unwrap();
+    let database = open(&dir);
+
+    for (now, to, expected) in
+        [(5_100, 5_002, Some(0)), (5_101, 5_002, Some(5_000)), (5_101, 5_000, None)]
+    {
+        let hold = Hold::new(Some(100), TimestampMs::new(now));
+        let mut step = ControlFlow::Continue(Offset::ZERO..Offset::new(to));
+        while let ControlFlow::Continue(rest) = step {
+            step = store.look_up(&database, |rows| rows.first_held(rest, hold));
+        }
+        assert_eq!(step, ControlFlow::Break(expected.map(Offset::new)), "{now} {to}");
     }
 }

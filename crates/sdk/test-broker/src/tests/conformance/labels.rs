@@ -101,3 +101,62 @@ pub(super) async fn invalid_listings_are_rejected(it: &Fixture) -> Result<()> {
     }
     Ok(())
 }
+
+pub(super) async fn a_held_stream_is_not_trimmed_and_an_open_one_is_not_deleted(
+    it: &Fixture,
+) -> Result<()> {
+    let admin = it.client.admin();
+    let streams = it.client.streams();
+    admin.create_topic(NewTopic::store(&it.topic).partitions(1)).await?;
+    it.client.publish(it.record("a").key("unlabelled")).await?;
+
+    for phase in Phase::ALL {
+        label(it, "a", phase.as_str()).await?;
+        assert_fails(
+            admin.force_delete_records(&it.topic, 0, Some(2)).await,
+            ErrorCode::StreamHeld,
+        );
+        admin.delete_records(&it.topic, 0, Some(1)).await?;
+        if phase.is_open() {
+            assert_fails(
+                streams.delete(&it.topic, "a", Expected::Any).await,
+                ErrorCode::StreamHeld,
+            );
+        }
+    }
+    streams.delete(&it.topic, "a", Expected::Revision(3)).await?;
+    admin.delete_records(&it.topic, 0, None).await?;
+    Ok(())
+}
+
+pub(super) async fn a_partly_trimmed_stream_has_expired_and_its_key_is_free_once_it_is_gone(
+    it: &Fixture,
+) -> Result<()> {
+    let admin = it.client.admin();
+    admin
+        .create_topic(NewTopic::store(&it.topic).partitions(1).set("retention-time", "1m"))
+        .await?;
+    label(it, "a", "open").await?;
+    label(it, "b", "open").await?;
+    label(it, "a", "closed").await?;
+    trim_after_hold(it, 1).await?;
+    assert_eq!(names(it, &Filter::default()).await?, ["b"]);
+    for phase in Phase::ALL {
+        assert_fails(label(it, "a", phase.as_str()).await, ErrorCode::StreamExpired);
+    }
+
+    label(it, "b", "closed").await?;
+    it.client.streams().delete(&it.topic, "b", Expected::Any).await?;
+    admin.delete_records(&it.topic, 0, None).await?;
+    assert_eq!(label(it, "a", "open").await?, 1);
+    assert_eq!(names(it, &Filter::default()).await?, ["a"]);
+    Ok(())
+}
+
+async fn trim_after_hold(it: &Fixture, before: u64) -> Result<()> {
+    while let Err(error) = it.client.admin().delete_records(&it.topic, 0, Some(before)).await {
+        anyhow::ensure!(error.code() == Some(ErrorCode::StreamHeld), "{error}");
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    Ok(())
+}
