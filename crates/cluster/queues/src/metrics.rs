@@ -159,7 +159,8 @@ pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
         let totals_after: BTreeMap<_, _> = lost_totals(&led.state()).collect();
         let topic = led.topic.borrow();
         // A flow holds its unfinished instances, so a deleted task belonged to a finished one.
-        let is_expected = topic.config.is_store && topic.name.as_str().starts_with("flow.");
+        let is_of_flow = topic.config.is_store && topic.name.as_str().contains("flow.");
+        let is_expected = is_of_flow && topic.config.retention_waits_ms == 0;
         for (name, queue) in &topic.queues {
             let lost_before = totals_before.get(&queue.id).copied().unwrap_or(0);
             let lost_after = totals_after.get(&queue.id).copied().unwrap_or(0);
