@@ -82,13 +82,13 @@ pub(super) fn wait_released(pid: Option<u32>) {
 /// Whether any thread of the process is still alive. The main thread may have exited while another
 /// one, which is waiting for the disk, still holds files and ports.
 fn holds_files(pid: u32) -> bool {
-    let Ok(threads) = std::fs::read_dir(format!("/proc/{pid}/task")) else { return false };
-    threads.flatten().any(|thread| {
-        let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        let state = status.lines().find_map(|line| line.strip_prefix("State:\t"));
-        // A thread that has exited has no status, or is a zombie (Z) or dead (X).
-        state.is_some_and(|state| !state.starts_with(['Z', 'X']))
-    })
+    // A listing of the threads would not do: it ends early if one of them exits meanwhile.
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
+    // A thread that has exited is a zombie (Z) or dead (X).
+    let is_main_alive = field("State:\t").is_some_and(|state| !state.starts_with(['Z', 'X']));
+    let threads = field("Threads:\t").and_then(|count| count.parse::<u32>().ok());
+    is_main_alive || threads.is_some_and(|count| count > 1)
 }
 
 /// Sends SIGTERM to the node. SIGCONT, which resumes a paused node, is sent first: if it were sent
