@@ -180,7 +180,7 @@ async fn many_delays_outlast_a_killed_leader_a_move_a_restore_and_deleted_indexe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_copy_gets_its_own_cancellation_on_a_topic_without_queues() -> Result<()> {
+async fn a_trim_renews_a_cancellation_and_an_expired_ticket_is_rejected() -> Result<()> {
     let cluster = Cluster::start().await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
@@ -188,12 +188,12 @@ async fn a_late_copy_gets_its_own_cancellation_on_a_topic_without_queues() -> Re
     let ticket = Ticket::new(&record, TimestampMs::new(client.now().get() + HOUR_MS));
     client.queues().cancel(&ticket).await?;
 
-    let before = client.reader(TOPIC).from(Start::Latest).find_starts().await?[&0];
-    client.publish(ticket.attach(record)?).await?;
-    until("a marker after the copy", WAIT, async || {
-        let end = client.reader(TOPIC).from(Start::Latest).find_starts().await?[&0];
-        ensure!(end >= before + 2, "the log has grown from {before} to {end}");
-        Ok(())
-    })
-    .await
+    let start = client.admin().delete_records(TOPIC, 0, None).await?;
+    let end = client.reader(TOPIC).from(Start::Latest).find_starts().await?[&0];
+    ensure!(start > 0 && end == start + 1, "the log has {start} up to {end}");
+
+    let expired = Ticket::new(&record, TimestampMs::new(client.now().get() - 8 * 24 * HOUR_MS));
+    let error = client.publish(expired.attach(record)?).await.err().context("it was stored")?;
+    ensure!(error.code() == Some(ErrorCode::InvalidDelay), "{error}");
+    Ok(())
 }

@@ -21,6 +21,7 @@ use crate::transaction::note_hidden_records;
 use crate::{connect, output, start_point};
 
 mod group_end;
+mod last;
 mod printed;
 mod queue;
 
@@ -189,6 +190,12 @@ fn print_range(
         let mut replay = client.replay(&args.topic).from(start).until(end);
         if !args.partitions.is_empty() {
             replay = replay.partitions(args.partitions.clone());
+        }
+        // If the search fails, as it does for an alias, the reader counts offsets and reports errors.
+        if let Start::Last(count) = start
+            && let Ok(starts) = Box::pin(last::starts(&replay, count)).await
+        {
+            replay = replay.start_offsets(starts);
         }
         let mut records = replay.open_all().await?;
 

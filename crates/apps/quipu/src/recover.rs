@@ -11,7 +11,9 @@ use quipu_cli::output;
 use quipu_client::Record;
 use quipu_client::queue::DUE_HEADER;
 use quipu_insight::document::Document;
-use quipu_server::recover::{LostEvents, LostTail, Missing, Report, ShardReport, Survivors};
+use quipu_server::recover::{
+    LostEvents, LostTail, LostWrite, Missing, Report, ShardReport, Survivors,
+};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::{LogIndex, comma_separated};
 
@@ -29,12 +31,18 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     }
 
     if let Some(path) = &args.save_events {
-        let EventCounts { saved, delayed, omitted } = save_events(&survivors, path)?;
+        let EventCounts { saved, delayed, omitted, cancellations } = save_events(&survivors, path)?;
         output::note(&format!("{saved} events are in {}", path.display()));
         if delayed > 0 {
             output::note(&format!(
                 "{delayed} of them are delayed (header {DUE_HEADER}), and may have been cancelled: \
                  do not republish them with the others"
+            ));
+        }
+        if cancellations > 0 {
+            output::note(&format!(
+                "the file also lists {cancellations} lost cancellations: repeat them before you \
+                 start the receivers"
             ));
         }
         if omitted > 0 {
@@ -83,6 +91,7 @@ struct EventCounts {
     delayed: u64,
     /// Events of transactions, which may have been aborted.
     omitted: u64,
+    cancellations: u64,
 }
 
 /// Writes the events that remain in a damaged journal but cannot be served.
@@ -92,8 +101,19 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts
     let mut saved = 0;
     let mut delayed = 0;
     let mut omitted = 0;
+    let mut cancellations = 0;
 
-    survivors.readable_events(|topic, partition, batch| {
+    survivors.readable_events(|topic, partition, write| {
+        let batch = match write {
+            LostWrite::Batch(batch) => batch,
+            LostWrite::Cancellation { due, target } => {
+                let place = format!("{topic}/{partition}");
+                let line = serde_json::json!({ "cancel": target, "in": place, "due": due.get() });
+                writeln!(out, "{line}")?;
+                cancellations += 1;
+                return Ok(());
+            }
+        };
         if batch.header().is_transactional() {
             omitted += u64::from(batch.record_count());
             return Ok(());
@@ -120,7 +140,7 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts
     })?;
 
     out.into_inner()?.sync_all()?;
-    Ok(EventCounts { saved, delayed, omitted })
+    Ok(EventCounts { saved, delayed, omitted, cancellations })
 }
 
 fn show(report: &Report) -> anyhow::Result<()> {

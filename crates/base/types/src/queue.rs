@@ -15,7 +15,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::cancel::{cancel_offsets, check_cancel_due, check_cancel_topic};
-pub use self::lifetime::{InvalidDelay, Lifetime, parse_due};
+pub use self::lifetime::{
+    InvalidDelay, Lifetime, has_expired_ticket, is_ticket_expired, parse_due,
+};
 pub use self::revision::{
     Purge, PurgePreview, ReviseOutcome, Revision, Selection, Unsettled, UnsettledPage, Verb,
     listed_key,

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::join_all;
 use quipu_metadata::{Image, TopicConfig};
 use quipu_node::Node;
@@ -36,6 +37,9 @@ const AGED_SEGMENTS_MAX: usize = 16;
 /// A segment is never sealed for compaction before it has this age, because every new segment adds
 /// files. Unit: milliseconds.
 const COMPACTED_AGE_MIN_MS: u64 = 10_000;
+
+/// Number of partitions of a shard whose cancellations are renewed at once.
+const RENEWALS_MAX: usize = 16;
 
 /// The end offset of each partition, and since when it has been unchanged. This gives an age to
 /// records that have no usable timestamps.
@@ -91,16 +95,18 @@ async fn enforce_limits(
     let Ok((actions, store_trims)) = result else { return };
 
     // The other topics go first, so that they do not wait for the index of a store.
-    execute(local, shard, &actions).await;
+    execute(local, shard, actions).await;
     let checks = Vec::from_iter(store_trims.into_iter().map(|trim| trim.checked(streams)));
     let checked = join_all(checks).await;
     let actions = BTreeMap::from_iter(checked.into_iter().flatten());
-    execute(local, shard, &actions).await;
+    execute(local, shard, actions).await;
 }
 
-async fn execute(local: &Node, shard: &Shard, actions: &BTreeMap<PartitionId, RetentionAction>) {
+async fn execute(local: &Node, shard: &Shard, mut actions: BTreeMap<PartitionId, RetentionAction>) {
+    Box::pin(renew_cancellations(local, &mut actions)).await;
+
     let image = local.image();
-    let commands = commands_for(local, actions).await;
+    let commands = commands_for(local, &actions).await;
     for command in reconcile::send_commands(local, shard, commands).await {
         let partition = command.partition();
         let topic = image.topic_by_id(&partition.topic);
@@ -114,6 +120,26 @@ async fn execute(local: &Node, shard: &Shard, actions: &BTreeMap<PartitionId, Re
         let metrics = local.metrics.topic(topic);
         metrics.count_deleted(DeletionReason::Age, cut.records_by_age, cut.bytes_by_age);
         metrics.count_deleted(DeletionReason::Size, cut.records_by_size, cut.bytes_by_size);
+    }
+}
+
+/// Removes the trims whose cancellations cannot be renewed in this pass.
+async fn renew_cancellations(local: &Node, actions: &mut BTreeMap<PartitionId, RetentionAction>) {
+    let deadline = local.commit_deadline();
+    let mut renewals = Vec::new();
+    for (&partition, action) in &*actions {
+        if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = action {
+            let renewing = local.renew_cancellations(partition, cut.to, false, deadline);
+            renewals.push(async move { (partition, renewing.await) });
+        }
+    }
+
+    let mut results = futures::stream::iter(renewals).buffer_unordered(RENEWALS_MAX).boxed();
+    while let Some((partition, result)) = results.next().await {
+        if let Err(reason) = result {
+            tracing::warn!(%partition, %reason, "retention waits until cancellations are copied");
+            actions.remove(&partition);
+        }
     }
 }
 
@@ -188,6 +214,9 @@ fn partitions_with_rules(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, 
     for (partition, topic) in image.served_by(shard.id()) {
         let Some(handle) = shard.partition(partition) else { continue };
         let mut rules = rules(&image.effective(topic));
+        if let Some(bytes) = &mut rules.limits.bytes {
+            *bytes = bytes.saturating_add(handle.queues().borrow().renewed_bytes());
+        }
         if rules.wait_ms > 0 {
             rules.floor = handle.floor(&topic.queue_starts(partition.index));
         }

@@ -4,14 +4,16 @@
 pub(crate) mod rows;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unstable;
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_delivery::{IndexError as LookupError, Row};
 use quipu_kv::KvError;
-use quipu_node::error::RouteError;
+use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_partition::PartitionHandle;
 use quipu_types::Offset;
 
@@ -52,20 +54,25 @@ impl Indexes {
         self.delays(handle, needed, move |rows| turn.run(|| job(rows))).await
     }
 
-    /// Indexes until `needed` is covered. Waits while its end is above the last stable offset.
+    /// Indexes until `needed` is covered. Above the last stable offset, only markers have rows.
     pub async fn wait_for_delays(
         self: &Arc<Self>,
         handle: &PartitionHandle,
         needed: Range<Offset>,
     ) -> Result<()> {
         let mut progress = handle.watch();
-        while handle.last_stable() < needed.end {
+        while handle.progress().high_watermark() < needed.end {
             progress.changed().await.map_err(|_| RouteError::NotReady)?;
         }
 
         // The first step is usually the only one, and does not wait for rebuilds.
         let mut result = self.delays(handle, needed.clone(), |_| Ok(())).await;
-        while matches!(result, Err(IndexError::Indexing { .. })) {
+        let mut last_lag = None;
+        while let Err(IndexError::Indexing { lag }) = result {
+            if last_lag.replace(lag) == Some(lag) {
+                // Too many markers are behind an open transaction.
+                tokio::time::sleep(RETRY_SOON).await;
+            }
             let _turn = self.rebuilds.acquire().await;
             result = self.delays(handle, needed.clone(), |_| Ok(())).await;
         }
@@ -95,12 +102,20 @@ fn read<T>(
     needed: &Range<Offset>,
     job: impl FnOnce(&DelayRows<'_>) -> Result<T>,
 ) -> Result<T> {
-    let lag = index.step_for(handle, needed)?;
+    let stable_end = needed.end.min(handle.last_stable());
+    let mut lag = index.step_for(handle, &(needed.start.min(stable_end)..stable_end))?;
+    let mut end = index.end();
+    if lag == 0 && end < needed.end {
+        // No job reads a record above the last stable offset, so it needs only the markers there.
+        index.unstable.step(handle, end, needed.end)?;
+        end = index.unstable.end;
+        lag = needed.end.get().saturating_sub(end.get());
+    }
     if lag > 0 {
         return Err(IndexError::Indexing { lag });
     }
 
-    let rows = DelayRows { index, failure: OnceCell::new() };
+    let rows = DelayRows { index, end, failure: OnceCell::new() };
     let result = job(&rows);
     match rows.failure.into_inner() {
         Some(failure) => Err(failure),
@@ -111,6 +126,8 @@ fn read<T>(
 /// The delays and withdrawals of one partition. They do not change while this value exists.
 pub struct DelayRows<'a> {
     index: &'a Index,
+    /// The end of the covered offsets.
+    end: Offset,
     /// The first lookup that failed. It fails the call, whatever the job returns.
     failure: OnceCell<IndexError>,
 }
@@ -127,7 +144,7 @@ impl DelayRows<'_> {
 
 impl quipu_delivery::Index for DelayRows<'_> {
     fn covered(&self) -> Range<Offset> {
-        self.index.covered()
+        self.index.covered().start..self.end
     }
 
     fn log_start(&self) -> Offset {
@@ -146,13 +163,22 @@ impl quipu_delivery::Index for DelayRows<'_> {
             .table
             .range(&stored_start, self.stored_key(end), rows_max)
             .map_err(|error| self.fail(error))?;
-        Ok(page
-            .into_iter()
-            .map(|(key, value)| (key[prefix_bytes..].to_vec(), Vec::from(value)))
-            .collect())
+        let stored =
+            page.into_iter().map(|(key, value)| (key[prefix_bytes..].to_vec(), Vec::from(value)));
+        if self.index.unstable.rows.is_empty() {
+            return Ok(stored.collect());
+        }
+
+        let mut rows: BTreeMap<Vec<u8>, Vec<u8>> = stored.collect();
+        let unstable = self.index.unstable.rows.range(start.to_vec()..end.to_vec());
+        rows.extend(unstable.take(rows_max).map(|(key, value)| (key.clone(), value.clone())));
+        Ok(rows.into_iter().take(rows_max).collect())
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, LookupError> {
+        if let Some(value) = self.index.unstable.rows.get(key) {
+            return Ok(Some(value.clone()));
+        }
         let value =
             self.index.table.get(&self.stored_key(key)).map_err(|error| self.fail(error))?;
         Ok(value.map(Vec::from))

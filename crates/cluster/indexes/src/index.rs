@@ -8,6 +8,7 @@ use quipu_partition::PartitionHandle;
 use quipu_types::{Offset, PartitionId, Progress};
 use tokio::sync::watch;
 
+use crate::delays::unstable::UnstableMarkers;
 use crate::error::Result;
 use crate::kind::Kind;
 use crate::row::{self, Coverage, Row};
@@ -42,6 +43,7 @@ pub(crate) struct Index {
     backfilled: Option<Range<Offset>>,
     /// The key at which the deletion of rows below the log start continues, if one is in progress.
     next_prune_key: Option<Vec<u8>>,
+    pub(crate) unstable: UnstableMarkers,
 }
 
 impl Index {
@@ -56,6 +58,7 @@ impl Index {
             wanted: Offset::ZERO..Offset::ZERO,
             backfilled: None,
             next_prune_key: None,
+            unstable: UnstableMarkers::default(),
         }
     }
 
@@ -160,6 +163,7 @@ impl Index {
         }
 
         self.verified = None;
+        self.unstable = UnstableMarkers::default();
         self.backfilled = None;
         self.next_prune_key = None;
         self.coverage = self.get(&self.kind.keys().coverage(self.id))?;
@@ -189,7 +193,9 @@ impl Index {
 
         let start = self.coverage.map_or(from, |it| it.start);
         labels::fold(&self.table, handle, start, &derived.events, &mut rows)?;
-        self.write(rows, Some(Coverage { start, end: derived.end, checksum: derived.checksum }))
+        self.write(rows, Some(Coverage { start, end: derived.end, checksum: derived.checksum }))?;
+        self.unstable.drop_below(derived.end);
+        Ok(())
     }
 
     /// Indexes some records below the coverage, which stays usable meanwhile.
@@ -286,6 +292,7 @@ impl Index {
     }
 
     pub(crate) fn clear(&mut self) -> Result<()> {
+        self.unstable = UnstableMarkers::default();
         self.backfilled = None;
         self.next_prune_key = None;
 

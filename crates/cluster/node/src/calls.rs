@@ -32,6 +32,9 @@ pub const SHARD_APPLIED: u32 = 0x0107;
 /// Requests that a node hand its files of a moving partition over to the target shard.
 pub const HAND_OVER: u32 = 0x0108;
 
+/// Requests that a partition's leader renew its cancellations before a trim. The response is empty.
+pub const RENEW_CANCELLATIONS: u32 = 0x0109;
+
 /// Requests a node's time.
 pub const CLOCK: u32 = 0x0110;
 

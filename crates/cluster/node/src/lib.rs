@@ -26,6 +26,7 @@ pub mod long_poll;
 pub mod metrics;
 pub mod name_rule;
 mod node;
+mod renewal;
 mod route;
 mod steady_clock;
 mod trusted_time;

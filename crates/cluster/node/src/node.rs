@@ -8,7 +8,7 @@ use quipu_consensus::Consensus;
 use quipu_metadata::{Image, Metadata};
 use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_shard::{Shard, Shards};
-use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
+use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs};
 
 use crate::elections::Elections;
 use crate::freshness::{Delay, Freshness};
@@ -97,6 +97,13 @@ impl Node {
             let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
             let bounds = node.own_bounds(partition, deadline).await;
             bounds.map(|bounds| bounds.encode()).map_err(|error| error.to_string())
+        });
+        node.on_call(calls::RENEW_CANCELLATIONS, |node, payload| async move {
+            let (partition, to, skips_damage): (PartitionId, Offset, bool) =
+                Payload::decode(payload).ok_or("payload is not a trim")?;
+            let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
+            let renewing = node.renew_cancellations(partition, to, skips_damage, deadline);
+            renewing.await.map(|()| Bytes::new())
         });
         node.on_call(calls::CLOCK, |node, _| std::future::ready(Ok(node.clock_response())));
         node

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use quipu_delivery::{CancelCounts, Command, Reply, Target};
+use quipu_delivery::{Command, NotCancelled, Reply, Target};
 use quipu_node::Known;
 use quipu_node::error::RouteError;
 use quipu_partition::PartitionHandle;
@@ -58,12 +58,12 @@ impl Queues {
         deadline: Deadline,
     ) -> Result<(u64, Option<Offset>), QueueError> {
         let (shard, handle) = self.route_cancellation(partition, deadline).await?;
-        let end = offsets.end.min(handle.progress().high_watermark());
         // Once a record has become due during the commit, leave out those that may do so again.
         let mut margin_ms = 0;
 
         loop {
             let log = stable_log(&handle);
+            let end = offsets.end.min(handle.progress().high_watermark());
             let start = offsets.start.max(log.log_start());
             let unstable = start.max(log.high_watermark())..end;
             if unstable.contains(&start) {
@@ -83,11 +83,12 @@ impl Queues {
                 continue;
             }
 
-            let counts = job.counts();
-            let cancelled = counts.pending + counts.cancelled;
-            if cancelled == 0 && offsets.start.plus(1) == offsets.end {
-                return Err(why_not_cancelled(&handle, offsets.start, end, counts));
-            }
+            let offset = offsets.start;
+            let cancelled = job.counts().outcome(&offsets, log).map_err(|why| match why {
+                NotCancelled::OutOfRange => QueueError::out_of_range(offset, log),
+                NotCancelled::TooLate => QueueError::TooLate { offset },
+                NotCancelled::NotDelayed => QueueError::NotDelayed { offset },
+            })?;
             let first_unstable = (!unstable.is_empty()).then_some(unstable.start);
             return Ok((cancelled, job.resume_at().or(first_unstable)));
         }
@@ -129,22 +130,5 @@ impl Queues {
             Some(_) => Err(ControlError::Reply.into()),
             None => Err(RouteError::NotReady.into()),
         }
-    }
-}
-
-/// The error for a single offset, of a scan that has stopped at `end`.
-fn why_not_cancelled(
-    handle: &PartitionHandle,
-    offset: Offset,
-    end: Offset,
-    counts: CancelCounts,
-) -> QueueError {
-    let log_start = handle.progress().log_start();
-    if offset >= end {
-        QueueError::OffsetOutOfRange { offset, log_start, high_watermark: end }
-    } else if offset < log_start || counts.too_late > 0 {
-        QueueError::TooLate { offset }
-    } else {
-        QueueError::NotDelayed { offset }
     }
 }

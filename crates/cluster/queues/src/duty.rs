@@ -1,4 +1,4 @@
-//! Runs a task for each partition that has queues or markers, while this node leads its shard.
+//! Runs a task for each partition that has queues, while this node leads its shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quipu_node::{Route, ShardDuty};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, OnExit, TaskGroup};
 use quipu_shard::Shard;
-use quipu_types::{Offset, PartitionId};
+use quipu_types::PartitionId;
 use tokio::sync::watch;
 
 use crate::led::LedPartition;
@@ -165,10 +165,8 @@ impl Duty {
     }
 }
 
-/// Even without queues, the census must cancel the copies that follow their cancellation. A queue
-/// that is created after a trim would otherwise deliver them.
 fn needs_task(state: &quipu_delivery::Queues) -> bool {
-    state.ids().next().is_some() || state.index_from(Offset::ZERO).is_some()
+    state.ids().next().is_some()
 }
 
 /// Waits until one of the partitions needs a task. Returns false if all are closed.

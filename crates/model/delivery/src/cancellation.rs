@@ -35,6 +35,33 @@ pub struct CancelCounts {
     pub too_late: u64,
 }
 
+/// Why a cancellation of a single offset fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotCancelled {
+    OutOfRange,
+    TooLate,
+    NotDelayed,
+}
+
+impl CancelCounts {
+    /// How many records of `offsets` are cancelled once the command is applied.
+    ///
+    /// # Errors
+    /// [`NotCancelled`]. A longer range skips such offsets.
+    pub fn outcome(self, offsets: &Range<Offset>, log: Progress) -> Result<u64, NotCancelled> {
+        let cancelled = self.pending + self.cancelled;
+        if cancelled > 0 || offsets.start.plus(1) < offsets.end {
+            Ok(cancelled)
+        } else if offsets.start >= log.high_watermark() {
+            Err(NotCancelled::OutOfRange)
+        } else if offsets.start < log.log_start() || self.too_late > 0 {
+            Err(NotCancelled::TooLate)
+        } else {
+            Err(NotCancelled::NotDelayed)
+        }
+    }
+}
+
 /// Finds out whether a cancellation that is too late repeats an earlier one.
 #[derive(Debug)]
 pub struct CancelCheck {

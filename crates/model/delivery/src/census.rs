@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_types::queue::QueueId;
 use quipu_types::{Offset, Progress, TimestampMs};
 
-use crate::command::{Admitted, Command, Counted, Recount, Target};
+use crate::command::{Admitted, Command, Counted, Recount};
 use crate::counts::{Counts, Ledger};
 use crate::index::{Delay, Index};
 use crate::job::{Job, Log, Meter, Need};
@@ -15,7 +14,6 @@ use crate::place::{Place, Placer, join};
 use crate::queues::Queues;
 use crate::record::{Subject, from_seconds};
 use crate::view::Waiting;
-use crate::waiting::DueKey;
 
 /// Builds a [`Command::Recount`]. Its results are valid only once it has run to its end.
 #[derive(Debug)]
@@ -25,7 +23,6 @@ pub struct Census {
     markers: Markers,
     rows: DelayScan,
     tallies: Vec<Tally>,
-    late_copies: Vec<(TimestampMs, Target)>,
     meter: Meter,
 }
 
@@ -59,7 +56,7 @@ impl Queues {
         CensusBasis { log, markers_end: self.markers.end, versions }
     }
 
-    /// Starts a census, unless the partition has neither pending delays nor markers. `log` ends at
+    /// Starts a census, unless the partition has no pending delays. `log` ends at
     /// the last stable offset.
     #[must_use]
     pub fn census(
@@ -70,12 +67,8 @@ impl Queues {
     ) -> Option<Census> {
         let tallies: Vec<_> = queues.iter().filter_map(|queue| self.tally(*queue, log)).collect();
         let markers = self.markers_below(self.markers.end, log);
-        // Any delay can be a late copy, but only if there are markers.
-        let start = if markers.0.is_empty() {
-            tallies.iter().filter_map(|it| it.placer.position.delays).map(|it| it.next).min()?
-        } else {
-            DueKey::default()
-        };
+        let start =
+            tallies.iter().filter_map(|it| it.placer.position.delays).map(|it| it.next).min()?;
 
         let mut needed = join(log.high_watermark()..log.high_watermark(), &markers.0);
         for tally in &tallies {
@@ -87,7 +80,6 @@ impl Queues {
             markers,
             rows: DelayScan::new(start, needed),
             tallies,
-            late_copies: Vec::new(),
             meter: Meter::default(),
         })
     }
@@ -138,12 +130,6 @@ impl Job for Census {
                 if cancellation.is_none() || !matches!(place, Place::Delayed(_)) {
                     self.tallies[number].count(&row, place, self.now, self.log_start);
                 }
-            }
-
-            let DueKey { time, offset } = row.key;
-            let is_late = offset >= self.log_start && cancellation.is_some_and(|at| at < offset);
-            if is_late && self.late_copies.len() < QUEUE_CALL_ITEMS_MAX {
-                self.late_copies.push((time, Target::Offset(offset)));
             }
             self.rows.advance();
         }
@@ -196,11 +182,10 @@ impl Census {
             }
         }
 
-        if queues.is_empty() && self.late_copies.is_empty() {
+        if queues.is_empty() {
             return None;
         }
-        let late_copies = self.late_copies.clone();
-        Some(Command::Recount(Box::new(Recount { now: self.now, queues, late_copies })))
+        Some(Command::Recount(Box::new(Recount { queues })))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Commands and their replies. The order of variants and fields is persisted
 //! (`docs/formats/queues.md`).
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quipu_types::queue::{
@@ -44,6 +45,8 @@ pub enum Command {
     Purge { queue: QueueId, epoch: u64, end: Offset, due_by: Option<TimestampMs> },
     /// Stores the result of a census.
     Recount(Box<Recount>),
+    /// Appends cancellations again. It is stale if their markers have been renewed.
+    Renew(Box<Renewal>),
 }
 
 /// The records that a cancellation names, among those with one due time.
@@ -105,11 +108,17 @@ pub(crate) enum Source {
 /// The result of a [`Census`](crate::Census).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recount {
-    pub(crate) now: TimestampMs,
     pub(crate) queues: Vec<Counted>,
-    /// Records that follow their cancellation in the log. They are cancelled again, because a trim
-    /// removes the first cancellation before it removes them.
-    pub(crate) late_copies: Vec<(TimestampMs, Target)>,
+}
+
+/// The cancellations among `offsets` that must outlast a trim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    pub(crate) now: TimestampMs,
+    pub offsets: Range<Offset>,
+    /// How many cancellations earlier renewals have appended among `offsets`.
+    pub(crate) replaced: u64,
+    pub(crate) targets: Vec<(TimestampMs, Target)>,
 }
 
 /// What a census has found for one queue.
@@ -264,8 +273,9 @@ impl Command {
     pub fn may_append(&self) -> bool {
         match self {
             Self::Cancel { .. } | Self::Revise(_) | Self::Postpone { .. } => true,
-            Self::Recount(recount) => !recount.late_copies.is_empty(),
+            Self::Renew(renewal) => !renewal.targets.is_empty(),
             Self::Sync { .. }
+            | Self::Recount(_)
             | Self::Admit(_)
             | Self::Receive { .. }
             | Self::Settle { .. }

@@ -107,7 +107,7 @@ pub fn record_row(offset: Offset, record: &Record) -> Option<Row> {
 pub fn marker_rows(marker: Offset, payload: &[u8]) -> Result<Vec<Row>, Undecodable> {
     let mut rows = Vec::new();
     match command::decode::<Payload>(payload)? {
-        Payload::Cancelled(targets) => {
+        Payload::Cancelled(targets) | Payload::Renewed(targets) => {
             for (due, target) in targets {
                 rows.push((cancellation_key(due, target), command::encode(&marker)));
             }

@@ -31,6 +31,7 @@ mod purge_count;
 mod queue;
 mod queues;
 mod record;
+mod renewal;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -38,10 +39,10 @@ mod view;
 mod waiting;
 
 pub use admission::Admission;
-pub use cancellation::{CancelCheck, CancelCounts, Cancellation};
+pub use cancellation::{CancelCheck, CancelCounts, Cancellation, NotCancelled};
 pub use census::{Census, CensusBasis};
 pub use command::{
-    Admit, Admitted, Command, Delivery, Recount, Reply, Revise, Rules, Settlement, Target,
+    Admit, Admitted, Command, Delivery, Recount, Renewal, Reply, Revise, Rules, Settlement, Target,
     Undecodable,
 };
 pub use index::{Index, IndexError, MemoryIndex, Row, marker_rows, record_row, row_source};

@@ -26,6 +26,8 @@ pub(crate) enum Payload {
     Cancelled(Vec<(TimestampMs, Target)>),
     /// Applies to the queue that was created with this id.
     Marked(QueueId, Vec<(Offset, Mark)>),
+    /// Repeats cancellations that a trim is about to delete.
+    Renewed(Vec<(TimestampMs, Target)>),
 }
 
 /// What one queue has done with a record. A later mark replaces an earlier one.

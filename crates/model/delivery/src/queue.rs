@@ -125,7 +125,7 @@ impl Queue {
     }
 
     /// Makes the commands stale that were built from the state so far.
-    fn raise_version(&mut self) {
+    pub(crate) fn raise_version(&mut self) {
         self.version = self.version.wrapping_add(1);
     }
 

@@ -9,7 +9,7 @@ use quipu_types::{Offset, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
-use crate::command::{self, Admit, Command, Recount, Reply, Target, Undecodable};
+use crate::command::{self, Admit, Command, Recount, Renewal, Reply, Target, Undecodable};
 use crate::entry::ENTRY_BYTES_MAX;
 use crate::marker::{Applied, Payload};
 use crate::position::{REPLAYS_KEPT, widen};
@@ -18,7 +18,7 @@ use crate::queue::{Queue, UNHANDLED_KEPT};
 /// The size of the largest encoded number.
 const VARINT_BYTES_MAX: usize = 10;
 /// How many numbers the partition and each queue encode, apart from entries and parked keys.
-const PARTITION_NUMBERS: usize = 7;
+const PARTITION_NUMBERS: usize = 9;
 const QUEUE_NUMBERS: usize = 32 + 2 * REPLAYS_KEPT + UNHANDLED_KEPT;
 const ENTRIES_MAX: usize = Bounds::DEFAULT.entries
     + Bounds::DEFAULT.operators
@@ -41,6 +41,10 @@ pub struct Queues {
     pub(crate) fence: TimestampMs,
     /// The offsets from the first marker to the last.
     pub(crate) markers: Range<Offset>,
+    /// The cancellations below this offset have been appended again, if they are still needed.
+    pub(crate) renewed_to: Offset,
+    /// How many cancellations renewals have appended from `renewed_to` on.
+    pub(crate) renewed_count: u64,
     /// Whether a queue has ever passed over a delay.
     has_had_delays: bool,
     /// The postponements that were used, or expired with their offsets.
@@ -94,7 +98,8 @@ impl Queues {
             Command::Purge { queue, epoch, end, due_by } => {
                 self.by_id.get_mut(&queue)?.purge(epoch, end, due_by, log).into()
             }
-            Command::Recount(ref recount) => self.recount(recount, log),
+            Command::Recount(ref recount) => self.recount(recount).into(),
+            Command::Renew(ref renewal) => self.renew(renewal, log),
         })
     }
 
@@ -139,16 +144,26 @@ impl Queues {
         Applied::marked(Reply::Done, now, &Payload::Cancelled(targets.to_vec()))
     }
 
-    fn recount(&mut self, recount: &Recount, log: Progress) -> Applied {
-        if recount.late_copies.len() > QUEUE_CALL_ITEMS_MAX {
-            return Reply::Stale.into();
-        }
+    fn recount(&mut self, recount: &Recount) -> Reply {
         for counted in &recount.queues {
             if let Some(queue) = self.by_id.get_mut(&counted.queue) {
                 queue.recount(counted);
             }
         }
-        if recount.late_copies.is_empty() {
+        Reply::Done
+    }
+
+    fn renew(&mut self, renewal: &Renewal, log: Progress) -> Applied {
+        let Renewal { now, offsets, replaced, targets } = renewal;
+        let is_next = !offsets.is_empty() && self.unrenewed(offsets.clone()) == *offsets;
+        if !is_next || targets.len() > QUEUE_CALL_ITEMS_MAX {
+            return Reply::Stale.into();
+        }
+
+        self.renewed_to = offsets.end;
+        self.renewed_count =
+            self.renewed_count.saturating_sub(*replaced).saturating_add(targets.len() as u64);
+        if targets.is_empty() {
             return Reply::Done.into();
         }
 
@@ -156,7 +171,7 @@ impl Queues {
         for queue in self.by_id.values_mut() {
             queue.position.markers_end = log.high_watermark().plus(1);
         }
-        Applied::marked(Reply::Done, recount.now, &Payload::Cancelled(recount.late_copies.clone()))
+        Applied::marked(Reply::Done, *now, &Payload::Renewed(targets.clone()))
     }
 
     /// The command that frees the entries of a queue's long pauses, if entries are scarce.
@@ -241,6 +256,10 @@ impl Queues {
     pub fn trim(&mut self, log_start: Offset) {
         for queue in self.by_id.values_mut() {
             queue.trim(log_start);
+            if self.renewed_count > 0 {
+                // A job from before the renewal may find neither the old marker nor the new one.
+                queue.raise_version();
+            }
         }
     }
 

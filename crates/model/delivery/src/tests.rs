@@ -9,6 +9,7 @@ use quipu_types::{Offset, Progress, TimestampMs};
 
 use super::*;
 
+mod finality;
 mod model;
 mod partition;
 mod sources;

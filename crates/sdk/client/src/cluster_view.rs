@@ -92,6 +92,8 @@ pub struct Topic {
     pub id: TopicId,
     /// The leaders by partition index. `None` during an election.
     pub(crate) leaders: Vec<Option<NodeId>>,
+    /// The partition count at creation. It places the records that have a ticket.
+    pub partitions_first: u32,
     pub(crate) batch_bytes_max: usize,
     /// Whether records must have keys, because the topic is compacted.
     pub requires_keys: bool,
@@ -421,6 +423,7 @@ impl ClusterView {
             name: topic.name.clone(),
             topic_id: topic.topic_id.clone(),
             partitions: partitions.collect(),
+            partitions_first: topic.partitions_first,
             max_batch_bytes: limit.and_then(|it| u32::try_from(it.get()).ok()).unwrap_or(0),
             requires_keys: setting("cleanup-policy").contains("compact"),
             is_store: setting(quipu_types::stream::SETTING) == "on",
@@ -532,6 +535,7 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, live_nodes: 
         name: name.clone(),
         id,
         leaders,
+        partitions_first: topic.partitions_first,
         batch_bytes_max,
         requires_keys: topic.requires_keys,
         requires_schemas: topic.requires_schemas,

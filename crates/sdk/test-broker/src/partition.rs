@@ -4,7 +4,7 @@ mod jobs;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quipu_delivery::{Command, MemoryIndex, Queues, Reply, Waiting};
+use quipu_delivery::{Command, MemoryIndex, Queues, Renewal, Reply, Waiting};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::stream::{Hold, Labelled};
 use quipu_types::{
@@ -216,10 +216,23 @@ impl Partition {
             return Err(self.out_of_range(before));
         }
 
+        self.renew_cancellations(before);
         self.log_start = self.log_start.max(before);
         self.batches.drain(..self.batches_below(before));
         self.queues.trim(Offset::new(self.log_start));
         Ok(self.log_start)
+    }
+
+    /// Each marker keeps its time, so this broker forgets no cancellation, and no ticket expires.
+    fn renew_cancellations(&mut self, before: u64) {
+        let trimmed = self.batches[..self.batches_below(before)].to_vec();
+        for batch in trimmed {
+            let Some(payload) = batch.queue_payload() else { continue };
+            let BatchHeader { base_offset: offset, max_timestamp: time, .. } = *batch.header();
+            let mut renewal = Renewal::new(time, offset..offset.plus(1));
+            renewal.read(offset, time, &payload).expect("this broker has written the marker");
+            self.apply(&Command::Renew(Box::new(renewal)));
+        }
     }
 
     fn batches_below(&self, offset: u64) -> usize {

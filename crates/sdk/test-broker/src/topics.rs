@@ -366,6 +366,7 @@ impl Topic {
         v1::TopicDescription {
             name: self.name.to_string(),
             topic_id: id_bytes(self.id),
+            partitions_first: self.partition_counts[0],
             replication: 1,
             partitions: partitions.collect(),
             config: self.config.entries(),

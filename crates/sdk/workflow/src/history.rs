@@ -195,7 +195,10 @@ impl Flow {
         if let FlowEvent::Task(Scheduled { due: Some(due), .. }) = stored.event {
             let ticket = Ticket::new(&NewRecord::new(self.store(), "").key(key.to_owned()), due);
             value["ticket"] = json!(ticket);
-            headers.extend(ticket.headers());
+            let [due_header, ticket_header] = ticket.headers();
+            headers.push(due_header);
+            // An overdue task cannot be cancelled, and its ticket may have expired.
+            headers.extend((due > self.client().now()).then_some(ticket_header));
         }
         NewRecord { headers, ..NewRecord::new(self.store(), value.to_string()) }
     }

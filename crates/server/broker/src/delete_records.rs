@@ -66,6 +66,10 @@ pub enum DeleteRecordsError {
         /// What went wrong.
         source: CallError,
     },
+    /// The cancellations in the prefix have not all been appended again.
+    #[error("nothing was deleted, because cancellations must first be copied; retry: {0}")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_LATER)]
+    Unrenewed(String),
     /// The shard did not execute the command.
     #[error("{}", control_message(.0))]
     #[op(ControlError::NotLeader { leader } => as not_leader(*leader))]
@@ -109,9 +113,6 @@ impl Broker {
         let Route { partition, shard, topic: record, .. } =
             self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
 
-        // To delete everything, use the highest offset: apply caps it at the current high
-        // watermark.
-        let mut to = target.before.unwrap_or(Offset::new(u64::MAX));
         let bounds = self.bounds(partition, shard, deadline).await?;
         let log_start = bounds.log_start();
         let high_watermark = bounds.high_watermark();
@@ -121,16 +122,17 @@ impl Broker {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
         }
 
-        if record.config.is_store {
-            // A stream that starts after the check must stay.
-            to = to.min(high_watermark);
-            if let Some(floor) = Box::pin(self.stream_floor(partition, shard, to, deadline)).await?
-            {
-                let error = StreamError::Held { topic: topic.clone(), floor: floor.get() };
-                tracing::info!(partition = %partition.index, %error, "a trim was rejected");
-                return Err(StreamsError::Rejected(error).into());
-            }
+        // Records that arrive after the checks below must stay.
+        let to = target.before.unwrap_or(high_watermark);
+        if record.config.is_store
+            && let Some(floor) = Box::pin(self.stream_floor(partition, shard, to, deadline)).await?
+        {
+            let error = StreamError::Held { topic: topic.clone(), floor: floor.get() };
+            tracing::info!(partition = %partition.index, %error, "a trim was rejected");
+            return Err(StreamsError::Rejected(error).into());
         }
+        Box::pin(self.renew_cancellations(shard, partition, to, target.is_forced, deadline))
+            .await?;
 
         let outcome = if target.is_forced {
             let command = PartitionControl::Trim { partition, to };
@@ -160,6 +162,27 @@ impl Broker {
             | Outcome::Sealed { .. }
             | Outcome::Misplaced => Err(DeleteRecordsError::Control(ControlError::Reply)),
         }
+    }
+
+    async fn renew_cancellations(
+        &self,
+        shard: ShardId,
+        partition: PartitionId,
+        to: Offset,
+        skips_damage: bool,
+        deadline: Deadline,
+    ) -> Result<(), DeleteRecordsError> {
+        let result = match self.node.led_shard(shard) {
+            Ok(_) => self.node.renew_cancellations(partition, to, skips_damage, deadline).await,
+            Err(RouteError::NotLeader { leader: Some(node) }) => {
+                let payload = (partition, to, skips_damage).encode();
+                let call =
+                    self.node.consensus.call(node, calls::RENEW_CANCELLATIONS, payload, deadline);
+                call.await.map(drop).map_err(|error| error.to_string())
+            }
+            Err(error) => return Err(error.into()),
+        };
+        result.map_err(DeleteRecordsError::Unrenewed)
     }
 
     async fn trim_unless_held(

@@ -16,10 +16,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quipu_consensus::{AppliedState, membership_since};
+use quipu_delivery::{Command as QueueCommand, Target};
 use quipu_metadata::{Founder, Image, Recovery};
+use quipu_shard::Command;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{
-    ClusterId, EntryId, LogIndex, MetadataVersion, NodeId, ReplicaId, ShardId, Term,
+    ClusterId, EntryId, LogIndex, MetadataVersion, NodeId, PartitionId, ReplicaId, ShardId, Term,
+    TimestampMs,
 };
 
 use disk::Disk;
@@ -45,6 +48,34 @@ pub struct Survivors {
     /// The entry at which the new cluster's metadata log begins.
     begins_at: EntryId,
     report: Report,
+}
+
+/// What a damaged journal still has of a partition.
+pub enum LostWrite {
+    Batch(ValidatedBatch),
+    /// `target` is `ticket HASH` or `offset NUMBER`.
+    Cancellation {
+        due: TimestampMs,
+        target: String,
+    },
+}
+
+fn lost_writes(command: Command) -> Option<(PartitionId, Vec<LostWrite>)> {
+    if let Command::Append { partition, batch } = command {
+        return Some((partition, vec![LostWrite::Batch(batch)]));
+    }
+    let Command::Queue { partition, command: QueueCommand::Cancel { targets, .. } } = command
+    else {
+        return None;
+    };
+    let writes = targets.into_iter().map(|(due, target)| {
+        let target = match target {
+            Target::Ticket(hash) => format!("ticket {hash}"),
+            Target::Offset(offset) => format!("offset {offset}"),
+        };
+        LostWrite::Cancellation { due, target }
+    });
+    Some((partition, writes.collect()))
 }
 
 impl Survivors {
@@ -109,14 +140,14 @@ impl Survivors {
         &self.report
     }
 
-    /// Calls `visit` with the topic and partition of every missing batch that a damaged journal
-    /// still contains. These batches cannot be applied, because earlier entries are lost. Blocks.
+    /// Calls `visit` with the topic and partition of every missing write that a damaged journal
+    /// still contains. These writes cannot be applied, because earlier entries are lost. Blocks.
     ///
     /// # Errors
     /// Fails if the batches cannot be read, or if `visit` fails.
     pub fn readable_events(
         &self,
-        mut visit: impl FnMut(&str, u32, ValidatedBatch) -> anyhow::Result<()>,
+        mut visit: impl FnMut(&str, u32, LostWrite) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let image = self.disks[self.newest].local.images.image();
         for shard in &self.report.shards {
@@ -130,10 +161,13 @@ impl Survivors {
             let lost = disk
                 .and_then(|disk| disk.lost(shard.shard))
                 .context("the report lists lost entries for this shard")?;
-            disk::each_batch(lost, |partition, batch| {
+            disk::each_command(lost, |command| {
+                let Some((partition, writes)) = lost_writes(command) else { return Ok(()) };
                 // The events of a deleted topic are no longer needed.
                 let Some(topic) = image.topic_by_id(&partition.topic) else { return Ok(()) };
-                visit(topic.name.as_str(), partition.index.get(), batch)
+                writes
+                    .into_iter()
+                    .try_for_each(|it| visit(topic.name.as_str(), partition.index.get(), it))
             })?;
         }
         Ok(())

@@ -174,7 +174,7 @@ fn given_ticket(exchange: &Exchange, due: Option<Due>) -> Result<Option<Ticket>>
 
 async fn place_by_ticket(call: &Call, record: NewRecord, ticket: &Ticket) -> Result<NewRecord> {
     let topic = framework::topic(&call.session.client, &call.name).await?;
-    let partition = Some(ticket.partition(topic.partitions()));
+    let partition = Some(ticket.partition(topic.partitions_first));
     Ok(NewRecord { topic: Arc::clone(&topic.name), partition, ..record })
 }
 

@@ -10,6 +10,9 @@ use crate::{TimestampMs, parse_duration_ms, print_duration};
 /// record would be delivered immediately. Zero means that in any unit.
 const MISTAKEN_TIMES: std::ops::Range<i64> = 1..100_000_000_000;
 
+/// For how many days after its due time a record may be published with its ticket.
+const TICKET_DAYS: i64 = 7;
+
 /// The settings of a topic that bound how long a record may wait in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lifetime {
@@ -30,6 +33,11 @@ pub enum InvalidDelay {
     Unit,
     #[error("the header {TICKET_HEADER} must be a SHA-256, as 64 hexadecimal digits")]
     Ticket,
+    #[error(
+        "the event was due more than {TICKET_DAYS} days ago, and may have been cancelled: if it is \
+         still wanted, publish it without a delay, or without the header {TICKET_HEADER}"
+    )]
+    Expired,
     #[error(
         "a delay of {}s is too long: the limit is {}; shorten it, or raise the topic's delay-max",
         .delay_ms.div_ceil(1_000),
@@ -128,6 +136,21 @@ impl Lifetime {
         }
         Ok(())
     }
+}
+
+/// Whether a partition may have forgotten the cancellation of a ticket with this due time. The due
+/// time 0 means "immediately", and could never be cancelled.
+#[must_use]
+pub fn is_ticket_expired(due: TimestampMs, now: TimestampMs) -> bool {
+    (1..now.get().saturating_sub(TICKET_DAYS * 24 * 3_600_000)).contains(&due.get())
+}
+
+/// See [`is_ticket_expired`].
+#[must_use]
+pub fn has_expired_ticket(record: &Record, now: TimestampMs) -> bool {
+    let due = record.header(DUE_HEADER).flatten().and_then(|text| parse_due(text));
+    record.header(TICKET_HEADER).flatten().is_some()
+        && due.is_some_and(|due| is_ticket_expired(due, now))
 }
 
 /// Parses the value of [`DUE_HEADER`], and rounds it up.

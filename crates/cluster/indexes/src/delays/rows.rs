@@ -56,7 +56,7 @@ pub(crate) fn derive(
 }
 
 /// A marker is never skipped, because the records that it withdraws would be delivered.
-fn rows_of_marker(offset: Offset, stored: Bytes) -> Result<Vec<Row>> {
+pub(super) fn rows_of_marker(offset: Offset, stored: Bytes) -> Result<Vec<Row>> {
     let payload = ValidatedBatch::parse(stored).ok().and_then(|batch| batch.queue_payload());
     let rows = payload.and_then(|payload| marker_rows(offset, &payload).ok());
     rows.ok_or_else(|| IndexError::Io {

@@ -111,9 +111,9 @@ fn a_back_fill_keeps_the_later_of_two_cancellations() {
 }
 
 #[test]
-fn a_delay_in_a_transaction_gets_a_row_only_when_it_is_committed() {
+fn a_transaction_holds_back_the_row_of_its_delay_but_not_of_a_later_cancellation() {
     for (result, expected) in
-        [(TransactionResult::Commit, vec![0]), (TransactionResult::Abort, vec![])]
+        [(TransactionResult::Commit, vec![0, 1]), (TransactionResult::Abort, vec![1])]
     {
         let key = TransactionKey { producer: ProducerId::new(1), number: 1 };
         let epoch = ProducerEpoch::new(0);
@@ -125,10 +125,11 @@ fn a_delay_in_a_transaction_gets_a_row_only_when_it_is_committed() {
         let mut replica = Replica::new();
         replica.transact(ParticipantCommand::Enlist(enlistment));
         replica.append(&batch);
-        assert_eq!(replica.sources(0..1), Err(IndexError::Indexing { lag: 1 }));
+        replica.cancel();
+        assert_eq!(replica.sources(0..2), Ok(vec![1]));
 
         replica.transact(ParticipantCommand::End(key, result));
-        assert_eq!(replica.sources(0..1), Ok(expected));
+        assert_eq!(replica.sources(0..2), Ok(expected));
     }
 }
 

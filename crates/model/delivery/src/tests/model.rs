@@ -155,6 +155,7 @@ impl Model {
             | Command::Postpone { .. }
             | Command::Reset { .. }
             | Command::Purge { .. }
+            | Command::Renew(_)
             | Command::Recount(_) => unreachable!("`sources.rs` tests these"),
         })
     }

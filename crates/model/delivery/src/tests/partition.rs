@@ -12,6 +12,7 @@ pub(super) struct Partition {
     pub(super) index: MemoryIndex,
     pub(super) now: TimestampMs,
     slots: Vec<Slot>,
+    markers: Vec<(Offset, Marker)>,
     settings: [QueueSettings; 2],
 }
 
@@ -37,6 +38,7 @@ impl Partition {
             index: MemoryIndex::default(),
             now: TimestampMs::new(100_000),
             slots: Vec::new(),
+            markers: Vec::new(),
             settings: [settings, rig(("types", "Fee")).settings],
         }
     }
@@ -107,11 +109,24 @@ impl Partition {
         if let Some(marker) = marker {
             self.index.rows.extend(marker_rows(log.high_watermark(), &marker.payload).unwrap());
             self.append(Slot::Gap { end: log.high_watermark().plus(1) });
+            self.markers.push((log.high_watermark(), marker));
         }
         reply
     }
 
+    pub(super) fn renewal(&self, to: Offset) -> Option<Command> {
+        let mut renewal = Renewal::new(self.now, self.queues.unrenewed(self.index.log_start..to));
+        for (offset, marker) in &self.markers {
+            renewal.read(*offset, marker.now, &marker.payload).unwrap();
+        }
+        (!renewal.offsets.is_empty()).then(|| Command::Renew(Box::new(renewal)))
+    }
+
     pub(super) fn trim(&mut self, log_start: Offset) {
+        while let Some(command) = self.renewal(log_start) {
+            assert_eq!(self.apply(&command), Reply::Done);
+            assert_eq!(self.apply(&command), Reply::Stale);
+        }
         self.queues.trim(log_start);
         self.index.log_start = log_start;
         let start = self.queues.prune_below(log_start);

@@ -80,9 +80,8 @@ struct History {
     lost: BTreeMap<(QueueId, Offset), Fate>,
     /// The offsets that trims have taken from parked keys.
     trimmed_parked: u64,
-    /// The due times of the cancelled tickets, each with the offset of its last marker.
-    cancelled: BTreeMap<TimestampMs, Offset>,
-    has_late_copy: bool,
+    /// The due times of the cancelled tickets.
+    cancelled: BTreeSet<TimestampMs>,
     seen: BTreeSet<&'static str>,
 }
 
@@ -102,8 +101,7 @@ impl History {
             fates: BTreeMap::new(),
             lost: BTreeMap::new(),
             trimmed_parked: 0,
-            cancelled: BTreeMap::new(),
-            has_late_copy: false,
+            cancelled: BTreeSet::new(),
             seen: BTreeSet::new(),
         }
     }
@@ -163,13 +161,8 @@ impl History {
     fn publish(&mut self) {
         let key = self.below(5).checked_sub(1).map(|key| key.min(2));
         let due = if self.below(3) == 0 { Some(self.due()) } else { None };
-        let marker = due.and_then(|due| self.cancelled.get(&due).copied());
-        if marker.is_some_and(|marker| marker < self.partition.index.log_start) {
-            // No publisher retries for longer than the retention.
-            return;
-        }
-        let is_cancelled = marker.is_some();
-        self.has_late_copy |= is_cancelled;
+        let is_cancelled = due.is_some_and(|due| self.cancelled.contains(&due));
+        self.note("late copy", is_cancelled);
 
         let event = Event { key, due, is_other_type: self.below(4) == 0 };
         let offset = self.partition.publish(event);
@@ -269,11 +262,10 @@ impl History {
     }
 
     fn apply(&mut self, command: &Command) {
-        let marker = self.partition.end();
         match (command, self.partition.apply(command)) {
             (Command::Cancel { targets, .. }, Reply::Done) => {
                 for &(due, target) in targets {
-                    self.on_cancelled(due, target, marker);
+                    self.on_cancelled(due, target);
                 }
             }
             (Command::Revise(revise), Reply::Revised { outcomes, locked }) => {
@@ -290,15 +282,14 @@ impl History {
                     admit.entries.iter().any(|it| it.deliveries > 0),
                 );
             }
-            (Command::Recount(_), _) => self.note("late copy", command.may_append()),
             (_, reply) => self.note("stale", reply == Reply::Stale),
         }
     }
 
-    fn on_cancelled(&mut self, due: TimestampMs, target: Target, marker: Offset) {
+    fn on_cancelled(&mut self, due: TimestampMs, target: Target) {
         let is_ticket = matches!(target, Target::Ticket(_));
         if is_ticket {
-            self.cancelled.insert(due, marker);
+            self.cancelled.insert(due);
         }
         for ((_, offset), fate) in self.fates.iter_mut().chain(&mut self.lost) {
             if fate.event.due == Some(due) && (is_ticket || target == Target::Offset(*offset)) {
@@ -423,9 +414,6 @@ impl History {
     }
 
     fn trim(&mut self) {
-        if std::mem::take(&mut self.has_late_copy) {
-            self.partition.recount();
-        }
         let mut start =
             self.partition.index.log_start.plus(self.below(20)).min(self.partition.end());
         if !self.has_resets {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use quipu_types::queue::TICKET_HEADER;
+use quipu_types::record::RecordHeader;
 use quipu_types::{ErrorCode, TopicId, limits};
 
 use super::buffer::Buffer;
@@ -113,12 +114,13 @@ impl TopicState {
     /// the sticky partition.
     pub(crate) fn buffer_for(&self, record: &NewRecord) -> Result<&Arc<Buffer>> {
         let partitions = self.partitions();
-        let key = record.key.as_ref().or_else(|| {
-            record.headers.iter().find(|header| header.key() == TICKET_HEADER)?.value()
-        });
-        let partition = match (record.partition, key) {
+        let header = record.headers.iter().find(|header| header.key() == TICKET_HEADER);
+        let ticket = header.and_then(RecordHeader::value);
+        // Added partitions must not lead a record away from its cancellation.
+        let choices = if ticket.is_some() { self.metadata.partitions_first } else { partitions };
+        let partition = match (record.partition, record.key.as_ref().or(ticket)) {
             (Some(partition), _) => partition,
-            (None, Some(key)) if partitions > 0 => partition_for_key(key, partitions),
+            (None, Some(key)) if choices > 0 => partition_for_key(key, choices),
             (None, _) => self.info.sticky_partition.load(Ordering::Relaxed),
         };
 
@@ -179,6 +181,7 @@ mod tests {
             name: "fees".into(),
             id: TopicId::from_bytes([1; 16]),
             leaders: vec![None; partitions],
+            partitions_first: u32::try_from(partitions).unwrap(),
             batch_bytes_max: 1 << 20,
             requires_keys: false,
             requires_schemas: false,

@@ -23,7 +23,8 @@ use crate::{Error, Result};
 pub struct Ticket {
     /// The record's topic, or an alias of it. Change it to cancel a copy in another topic.
     pub topic: Arc<str>,
-    /// The record's partition is this number modulo the partition count.
+    /// The record's partition is this number modulo the topic's first partition count, unless the
+    /// publisher has chosen it.
     place: u32,
     due: TimestampMs,
     pub(super) secret: TicketSecret,
@@ -54,7 +55,7 @@ impl Ticket {
         self.due
     }
 
-    /// The record's partition, if it is published while its topic has this many partitions.
+    /// The record's partition, among this many partitions.
     #[must_use]
     pub fn partition(&self, partitions: u32) -> u32 {
         self.place % partitions.max(1)

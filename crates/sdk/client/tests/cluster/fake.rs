@@ -112,6 +112,7 @@ impl Topic {
         v1::TopicDescription {
             name: name.to_owned(),
             topic_id: self.id.to_vec().into(),
+            partitions_first: self.first,
             replication: 3,
             approval: None,
             restoring: None,

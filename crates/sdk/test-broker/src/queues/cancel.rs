@@ -1,6 +1,6 @@
 //! The calls that cancel delayed records.
 
-use quipu_delivery::{Command, Reply, Target};
+use quipu_delivery::{Command, NotCancelled, Reply, Target};
 use quipu_proto::v1;
 use quipu_types::queue::{TicketSecret, cancel_offsets, check_cancel_due, check_cancel_topic};
 use quipu_types::{ErrorCode, TimestampMs};
@@ -43,26 +43,24 @@ pub(crate) fn by_range(
     check_cancel_topic(topic.name.as_str(), topic.config.requires_keys)?;
     let partition = topic.partition_mut(request.partition)?;
 
-    let job = partition.queues.cancellation(now, partition.progress(), offsets);
+    let job = partition.queues.cancellation(now, partition.progress(), offsets.clone());
     let job = partition.finish(job);
     if let Some(command) = job.command() {
         assert_eq!(partition.apply(&command), Reply::Done, "no time has passed");
     }
 
-    let counts = job.counts();
-    let cancelled = counts.pending + counts.cancelled;
     let offset = request.start_offset;
-    if cancelled > 0 || offset + 1 < request.end_offset {
-        let next_offset = job.resume_at().map(|next| next.get());
-        Ok(v1::CancelRangeResponse { cancelled, next_offset, error: None })
-    } else if offset >= partition.high_watermark() {
-        Err(partition.out_of_range(offset))
-    } else if offset < partition.log_start() || counts.too_late > 0 {
-        Err(too_late())
-    } else {
-        let message = format!("the record at offset {offset} has no due time");
-        Err(Refusal::new(ErrorCode::InvalidDelay, message))
-    }
+    let cancelled =
+        job.counts().outcome(&offsets, partition.progress()).map_err(|why| match why {
+            NotCancelled::OutOfRange => partition.out_of_range(offset),
+            NotCancelled::TooLate => too_late(),
+            NotCancelled::NotDelayed => {
+                let message = format!("the record at offset {offset} has no due time");
+                Refusal::new(ErrorCode::InvalidDelay, message)
+            }
+        })?;
+    let next_offset = job.resume_at().map(|next| next.get());
+    Ok(v1::CancelRangeResponse { cancelled, next_offset, error: None })
 }
 
 fn too_late() -> Refusal {

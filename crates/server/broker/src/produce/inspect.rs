@@ -150,7 +150,13 @@ impl Broker {
             uninspected.compression =
                 self.inner.compression.choose(entry.topic, config, &entry.batch);
             let image = Arc::clone(&known.image);
-            uninspected.delays = Some(DelayCheck { image, topic: route.topic, now });
+            uninspected.delays = Some(DelayCheck {
+                node: Arc::clone(&self.node),
+                partition: route.partition,
+                image,
+                topic: route.topic,
+                now,
+            });
         }
         uninspected
     }

@@ -187,6 +187,7 @@ fn encode_topic(description: &TopicDescription) -> v1::TopicDescription {
     v1::TopicDescription {
         name: topic.name.to_string(),
         topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
+        partitions_first: topic.partitions_first,
         replication: u32::from(topic.replication),
         partitions: (0..)
             .zip(&description.partitions)

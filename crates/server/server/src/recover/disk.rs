@@ -161,13 +161,21 @@ pub(super) fn each_batch(
     lost: &LostEntries,
     mut visit: impl FnMut(PartitionId, ValidatedBatch) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    each_command(lost, |command| {
+        let Command::Append { partition, batch } = command else { return Ok(()) };
+        visit(partition, batch)
+    })
+}
+
+pub(super) fn each_command(
+    lost: &LostEntries,
+    mut visit: impl FnMut(Command) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     for part in &lost.readable {
         OfflineLog::new(part.clone()).entries_after(None, |_, payload| {
             let Payload::Command(command) = payload else { return Ok(()) };
             for command in Bundle::decode(command)?.commands {
-                if let Command::Append { partition, batch } = command {
-                    visit(partition, batch)?;
-                }
+                visit(command)?;
             }
             anyhow::Ok(())
         })?;

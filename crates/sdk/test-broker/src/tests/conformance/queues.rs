@@ -224,8 +224,9 @@ pub(super) async fn a_ticket_cancels_its_copies_under_each_partition_count(
     // Another client adds the partitions, so the one that cancels may not know them.
     let other = Box::pin(it.builder.clone().connect()).await?;
     other.admin().add_partitions(&it.topic, 5).await?;
-    assert_eq!(other.publish(record).await?.partition, 1);
-    it.has_delayed("q", 2).await?;
+    assert_eq!(other.publish(record.clone()).await?.partition, 0, "an earlier cancel is there");
+    other.publish(record.partition(1)).await?;
+    it.has_delayed("q", 3).await?;
 
     queues.cancel(&ticket).await?;
     it.has_delayed("q", 0).await
