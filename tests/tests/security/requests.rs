@@ -178,6 +178,17 @@ pub(super) fn list_streams(stream: &v1::StreamRef) -> v1::ListStreamsRequest {
     v1::ListStreamsRequest { topic_id: stream.topic_id.clone(), ..<_>::default() }
 }
 
+/// A request with the id 1, without a condition.
+pub(super) fn request_stream(stream: &v1::StreamRef, subject: &str) -> v1::RequestStreamRequest {
+    let event = append(stream, &["1"]).events.pop();
+    let stream = Some(stream.clone());
+    v1::RequestStreamRequest { stream, subject: subject.into(), event, ..<_>::default() }
+}
+
+pub(super) fn get_label(stream: &v1::StreamRef) -> v1::GetLabelRequest {
+    v1::GetLabelRequest { stream: Some(stream.clone()), timeout_ms: 0 }
+}
+
 pub(super) fn read_stream(stream: &v1::StreamRef) -> v1::ReadStreamRequest {
     v1::ReadStreamRequest { stream: Some(stream.clone()), from: Some(1), ..<_>::default() }
 }

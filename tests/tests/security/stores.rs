@@ -13,9 +13,9 @@ use quipu_types::record::{BatchBuilder, Codec, Record, RecordHeader};
 use super::Site;
 use super::access::kafka::log_in;
 use super::audit::recording::{ranges, records_of};
-use super::connection::{Connection, refused};
+use super::connection::{Connection, denied, refused};
 use super::quotas::{limit, start};
-use super::requests::{self, append, delete_stream, read_stream};
+use super::requests::{self, append, delete_stream, get_label, read_stream, request_stream};
 use crate::kafka::requests as kafka;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,6 +27,8 @@ async fn stream_calls_are_checked_recorded_and_charged() -> Result<()> {
         an_append_needs_the_approval_and_the_schema_of_its_topic
         only_redriven_records_are_produced_and_they_belong_to_no_stream
         an_event_has_its_first_writer_as_its_author
+        a_starter_sends_only_its_subjects_and_reads_only_its_own_labels
+        a_requester_uses_up_neither_the_ids_nor_the_allowance_of_another
         appends_reads_and_deletions_are_recorded
         a_large_event_is_read_alone_and_charged_in_both_directions
     }
@@ -70,6 +72,8 @@ async fn an_invalid_call_stores_nothing(site: &Site) -> Result<()> {
         refused(admin.call(append(&wrong, &["1"])).await, code)?;
         refused(admin.call(read_stream(&wrong)).await, code)?;
         refused(admin.call(delete_stream(&wrong)).await, code)?;
+        refused(admin.call(request_stream(&wrong, "start")).await, code)?;
+        refused(admin.call(get_label(&wrong)).await, code)?;
     }
     let with_headers = |name: &str, count| {
         let mut request = append(&stream, &["1", "2"]);
@@ -153,6 +157,43 @@ async fn an_event_has_its_first_writer_as_its_author(site: &Site) -> Result<()> 
     let page = site.client.streams().read_all("notes", &stream.name, 1).await?;
     let authors = Vec::from_iter(page.events.iter().map(|event| event.author()));
     ensure!(authors == [Some("notes"), Some("replica")], "{authors:?}");
+    Ok(())
+}
+
+async fn a_starter_sends_only_its_subjects_and_reads_only_its_own_labels(
+    site: &Site,
+) -> Result<()> {
+    let (_, stream) = store(site, "orders", &[]).await?;
+    let starter = site.user("shop", &["request:orders/start"], &[]).await?;
+    let rival = site.user("rival", &["request:orders/start"], &[]).await?;
+    ensure!(starter.call(get_label(&stream)).await?.head == 0);
+    starter.call(request_stream(&stream, "start")).await?;
+
+    denied(starter.call(request_stream(&stream, "cancel")).await, "request:orders/cancel")?;
+    denied(starter.call(append(&stream, &["2"])).await, "publish:orders")?;
+    denied(starter.call(read_stream(&stream)).await, "subscribe:orders")?;
+    refused(rival.call(request_stream(&stream, "start")).await, "STREAM_CONFLICT")?;
+    denied(rival.call(get_label(&stream)).await, "subscribe:orders")?;
+
+    let own = starter.call(get_label(&stream)).await?;
+    ensure!(own.head == 1 && own.label().starts_with("open "), "{own:?}");
+    ensure!(ranges(&records_of(site, "shop", Kind::Publish).await?) == [(0, 1)]);
+    Ok(())
+}
+
+async fn a_requester_uses_up_neither_the_ids_nor_the_allowance_of_another(
+    site: &Site,
+) -> Result<()> {
+    let (worker, stream) = store(site, "trips", &[]).await?;
+    worker.call(request_stream(&stream, "start")).await?;
+    for name in ["traveller", "agent"] {
+        let sender = site.user(name, &["request:trips/cancel"], &[]).await?;
+        sender.call(request_stream(&stream, "cancel")).await?;
+
+        let last = site.client.streams().last("trips", &stream.name).await?.events.remove(0);
+        ensure!(last.author() == Some(name), "{last:?}");
+        ensure!(last.header_text("quipu-request") == Some("1"), "{last:?}");
+    }
     Ok(())
 }
 

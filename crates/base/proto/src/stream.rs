@@ -4,6 +4,7 @@ mod list;
 
 use quipu_types::Offset;
 use quipu_types::record::{Record, RecordHeader};
+use quipu_types::stream::request::NewRequest;
 use quipu_types::stream::{self, Appended, Entry, Expected, Page, StreamError, Write};
 
 use crate::v1;
@@ -49,14 +50,26 @@ impl TryFrom<v1::AppendStreamRequest> for Write {
 
     fn try_from(request: v1::AppendStreamRequest) -> Result<Self, StreamError> {
         stream::check_count(request.events.len())?;
-        let events = request.events.into_iter().map(|event| Record {
-            value: event.value,
-            headers: event.headers.into_iter().map(Into::into).collect(),
-            ..Record::default()
-        });
+        let events = request.events.into_iter().map(new_record);
         let expected = request.expected.unwrap_or_default().into();
         Self::append(request.stream.unwrap_or_default().name, expected, events.collect())
     }
+}
+
+impl From<v1::RequestStreamRequest> for NewRequest {
+    fn from(request: v1::RequestStreamRequest) -> Self {
+        Self {
+            stream: request.stream.unwrap_or_default().name,
+            expected: request.expected.unwrap_or_default().into(),
+            subject: request.subject,
+            event: new_record(request.event.unwrap_or_default()),
+        }
+    }
+}
+
+fn new_record(event: v1::NewStreamEvent) -> Record {
+    let headers = event.headers.into_iter().map(Into::into).collect();
+    Record { value: event.value, headers, ..Record::default() }
 }
 
 impl TryFrom<v1::DeleteStreamRequest> for Write {

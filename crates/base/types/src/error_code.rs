@@ -151,6 +151,8 @@ error_codes! {
     StreamsOnly = 1926, "STREAMS_ONLY", "The topic is a store, which accepts only appends to its streams.";
     NotAStore = 1927, "NOT_A_STORE", "The topic was not created with `streams=on`, or the name is an alias.";
     EventIdInUse = 1928, "EVENT_ID_IN_USE", "The stream has some of the ids of the append, but not all; nothing was stored.";
+    StreamNotOpen = 1930, "STREAM_NOT_OPEN", "The request needs an open stream; the error has the actual revision, which is 0 if the stream does not exist.";
+    RequestLimit = 1931, "REQUEST_LIMIT", "The stream has the maximum number of requests of this kind from this author; nothing was stored.";
     StreamHeld = 1935, "STREAM_HELD", "The stream to delete is open, or the records to delete include the start of a stream that is open or has closed recently.";
     StreamExpired = 1936, "STREAM_EXPIRED", "The stream has lost its first event, or closed too long ago to be opened again; nothing was stored.";
     InvalidListing = 1937, "INVALID_LISTING", "The filter, the limit or the cursor of a list of streams is invalid.";

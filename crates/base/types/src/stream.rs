@@ -5,6 +5,7 @@ mod hold;
 mod label;
 mod labelled;
 mod list;
+pub mod request;
 #[cfg(test)]
 mod tests;
 
@@ -33,13 +34,17 @@ pub const REVISION_HEADER: &str = "quipu-revision";
 pub const DELETED_HEADER: &str = "quipu-deleted";
 /// The header with the principal that wrote the event. Only the leader writes it.
 pub const AUTHOR_HEADER: &str = "quipu-author";
+/// The header that marks a [`request`], with the units that its author has used. Only the leader
+/// writes it.
+pub const REQUEST_HEADER: &str = "quipu-request";
 /// The header with the event's id.
 pub const ID_HEADER: &str = "ce_id";
 /// The headers that a new event must not have.
-pub const RESERVED_HEADERS: [&str; 4] =
-    [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REDRIVE_COUNT];
+pub const RESERVED_HEADERS: [&str; 5] =
+    [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REQUEST_HEADER, REDRIVE_COUNT];
 /// The headers that are true only of a stream's own event, and that a copy must not have.
-pub const STORE_HEADERS: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, LABEL_HEADER];
+pub const STORE_HEADERS: [&str; 5] =
+    [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REQUEST_HEADER, LABEL_HEADER];
 /// The topic setting that is `on` for a store.
 pub const SETTING: &str = "streams";
 /// The number of partitions of a store, unless its creator or a policy chooses one.
@@ -194,7 +199,7 @@ pub struct Page {
     pub now: TimestampMs,
 }
 
-/// An append or a deletion that has passed the checks that need no state.
+/// An append, a request or a deletion that has passed the checks that need no state.
 #[derive(Clone, Debug)]
 pub struct Write {
     stream: String,
@@ -207,6 +212,7 @@ pub struct Write {
     /// The phase of the label that the writer has set.
     phase: Option<Phase>,
     author: Bytes,
+    request: Option<Box<request::Checked>>,
 }
 
 impl Write {
@@ -247,6 +253,7 @@ impl Write {
             is_deletion: false,
             phase,
             author: ANONYMOUS.into(),
+            request: None,
         })
     }
 
@@ -284,9 +291,12 @@ impl Write {
         self.is_deletion
     }
 
-    /// The ids of the events, in order.
+    /// The ids of the events, in order. That of a request is its [`request::Stored::id`].
     pub fn ids(&self) -> impl Iterator<Item = &[u8]> {
-        self.ids.iter().map(String::as_bytes)
+        self.ids.iter().map(|id| match &self.request {
+            Some(request) => request.id.as_slice(),
+            None => id.as_bytes(),
+        })
     }
 
     /// Returns the earlier result if the write is a duplicate, and `None` if it must be stored.
@@ -348,6 +358,19 @@ impl Write {
     /// # Errors
     /// An event exceeds a limit of batches.
     pub fn batch(&self, head: u64, now: TimestampMs) -> Result<ValidatedBatch, StreamError> {
+        self.batch_with(head, now, &[])
+    }
+
+    /// Like [`Self::batch`], and adds the headers that [`Self::admit_request`] returned.
+    ///
+    /// # Errors
+    /// An event exceeds a limit of batches.
+    pub fn batch_with(
+        &self,
+        head: u64,
+        now: TimestampMs,
+        headers: &[RecordHeader],
+    ) -> Result<ValidatedBatch, StreamError> {
         let key = Some(Bytes::from(self.stream.clone()));
         let header = |name, value: String| RecordHeader::new(name, Some(value.into()));
         let mut builder = BatchBuilder::new(now);
@@ -357,6 +380,7 @@ impl Write {
             let mut record = Record { timestamp: now, key: key.clone(), ..event };
             record.headers.push(header(REVISION_HEADER, revision.to_string()));
             record.headers.push(RecordHeader::new(AUTHOR_HEADER, Some(self.author.clone())));
+            record.headers.extend_from_slice(headers);
             if self.is_deletion {
                 record.headers.push(header(DELETED_HEADER, "true".into()));
             }
@@ -506,4 +530,6 @@ pub enum StreamError {
     StreamsOnly { topic: String },
     #[error(transparent)]
     Record(#[from] PushError),
+    #[error(transparent)]
+    Request(#[from] request::RequestError),
 }

@@ -56,6 +56,13 @@ impl StreamRows<'_> {
         Ok(row.map(|row| (row.head.revision, row.offset)))
     }
 
+    /// How much of an allowance for requests is used.
+    pub fn used_units(&self, stream: &str, allowance: &[u8]) -> Result<u64> {
+        let key = rows::allowance_key(self.0.id, stream.as_bytes(), allowance);
+        let row = self.0.get::<rows::AllowanceRow>(&key)?;
+        Ok(row.filter(|row| row.offset >= self.0.log_start()).map_or(0, |row| row.used_units))
+    }
+
     /// The offset of a revision. `None` if it is above the head or was trimmed.
     pub fn offset(&self, stream: &str, revision: u64) -> Result<Option<Offset>> {
         let row = self.retained(&rows::revision_key(self.0.id, stream.as_bytes(), revision))?;

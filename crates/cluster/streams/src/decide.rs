@@ -7,21 +7,24 @@ use quipu_node::Route;
 use quipu_partition::{Slot, SlotCheck};
 use quipu_runtime::Deadline;
 use quipu_types::Offset;
+use quipu_types::record::RecordHeader;
 use quipu_types::stream::{Appended, Hold, StreamError, Write};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::error::StreamsError;
-use crate::metrics;
 use crate::streams::Streams;
+use crate::{metrics, requests};
 
 /// What to do with a write that is not rejected.
 #[derive(Debug)]
 pub enum Decision {
     /// The stream already has the events.
     Duplicate(Appended),
-    /// Append [`Write::batch`] for `head` with `check`, and decide again if apply refuses it.
+    /// Append [`Write::batch_with`] for `head` and `headers` with `check`, and decide again if
+    /// apply refuses it.
     Propose {
         head: u64,
+        headers: Vec<RecordHeader>,
         check: SlotCheck,
         /// The lock of the stream's slot. Hold it until the append completes. Correctness rests on
         /// `check`: the lock only keeps other writers from proposing appends that would be refused.
@@ -34,7 +37,7 @@ enum Comparison {
     /// The stream already has the events, which were appended with this result.
     Duplicate(Appended),
     /// The write may follow the revision `head`. The index ended at `checked_at`.
-    New { head: u64, checked_at: Offset },
+    New { head: u64, headers: Vec<RecordHeader>, checked_at: Offset },
 }
 
 impl Streams {
@@ -59,9 +62,10 @@ impl Streams {
 
             match self.compare(route, write, deadline).await {
                 Ok(Comparison::Duplicate(earlier)) => return Ok(Decision::Duplicate(earlier)),
-                Ok(Comparison::New { head, checked_at }) => {
+                Ok(Comparison::New { head, headers, checked_at }) => {
                     return Ok(Decision::Propose {
                         head,
+                        headers,
                         check: SlotCheck { slot, checked_at },
                         lock,
                     });
@@ -90,7 +94,8 @@ impl Streams {
         deadline: Deadline,
     ) -> Result<Comparison, StreamsError> {
         let write = Arc::clone(write);
-        let hold = write.affects_hold().then(|| self.hold(route, self.node.cluster_time()));
+        let now = self.node.cluster_time();
+        let hold = write.affects_hold().then(|| self.hold(route, now));
         let compare = move |index: &StreamRows<'_>, _| {
             let head = index.head(write.stream())?;
             let stored_events = write
@@ -105,7 +110,9 @@ impl Streams {
             {
                 check_hold(index, &write, hold)?;
             }
-            Ok(Comparison::New { head: head.revision, checked_at: index.end() })
+
+            let headers = requests::admit(index, &write, head.revision, now)?;
+            Ok(Comparison::New { head: head.revision, headers, checked_at: index.end() })
         };
         self.look_up(route, deadline, compare).await
     }

@@ -14,6 +14,7 @@ mod floor;
 mod list;
 mod metrics;
 mod read;
+mod requests;
 mod streams;
 
 pub use decide::Decision;
@@ -22,4 +23,5 @@ pub use list::Matches;
 pub use metrics::describe as describe_metrics;
 pub use quipu_partition::SlotCheck;
 pub use read::Located;
+pub use requests::Status;
 pub use streams::Streams;

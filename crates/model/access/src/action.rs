@@ -12,6 +12,8 @@ pub enum Action {
     Describe,
     /// Append events to a topic.
     Publish,
+    /// Send a request to a stream of a store. Its name is `STORE/SUBJECT`.
+    Request,
     /// Read the events of a topic.
     Subscribe,
     /// Create a topic.
@@ -54,7 +56,11 @@ impl Action {
 
     /// Every action.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::ON_TOPICS.into_iter().chain(Self::ON_GROUPS).chain(Self::ON_CLUSTER)
+        Self::ON_TOPICS
+            .into_iter()
+            .chain([Self::Request])
+            .chain(Self::ON_GROUPS)
+            .chain(Self::ON_CLUSTER)
     }
 
     /// The word in rules.
@@ -63,6 +69,7 @@ impl Action {
         match self {
             Self::Describe => "describe",
             Self::Publish => "publish",
+            Self::Request => "request",
             Self::Subscribe => "subscribe",
             Self::Create => "create",
             Self::Alter => "alter",
@@ -75,6 +82,15 @@ impl Action {
             Self::Operate => "operate",
             Self::Backup => "backup",
             Self::Govern => "govern",
+        }
+    }
+
+    /// The name of a permission for this action, without the subject of a request.
+    #[must_use]
+    pub fn without_subject(self, name: &str) -> &str {
+        match name.split_once('/') {
+            Some((store, _)) if self == Self::Request => store,
+            Some(_) | None => name,
         }
     }
 

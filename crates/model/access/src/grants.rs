@@ -237,6 +237,12 @@ impl Grants {
             }
         }
 
+        if action == Action::Request
+            && let Target::Name(name) = target
+        {
+            return self.denial_of(Action::Publish, Target::Name(action.without_subject(name)));
+        }
+
         // Dead letters are copies of events, so a rule that denies `subscribe` or `describe` on `T`
         // also denies it on `T.dlq`. The check of the length bounds the recursion for a name with
         // many suffixes, and excludes no valid topic name.
@@ -262,6 +268,24 @@ impl Grants {
         rule.action == Action::Subscribe && self.is_effective(rule, Target::Name(source))
     }
 
+    /// Whether a rule for `publish` or `request` matches the target `STORE/SUBJECT`.
+    fn allows_request(&self, rule: &Rule, target: Target<'_>) -> bool {
+        let Target::Name(name) = target else { return false };
+        let store = Action::Request.without_subject(name);
+        if rule.action == Action::Publish {
+            return rule.covers(self.placeholders(), Target::Name(store));
+        }
+        // The store is also matched alone, because the `/` in a user's name must not end it.
+        rule.covers_store(self.placeholders(), store) && rule.covers(self.placeholders(), target)
+    }
+
+    /// Whether a rule allows requests to the target, and no rule denies all of its subjects.
+    fn sends_requests_to(&self, rule: &Rule, target: Target<'_>) -> bool {
+        let Target::Name(store) = target else { return false };
+        rule.covers_store(self.placeholders(), store)
+            && self.denial_of(Action::Request, Target::Name(&format!("{store}/"))).is_none()
+    }
+
     /// Whether the target is the group that is named after the principal. The group that tracks dead
     /// letters belongs to no principal.
     fn is_own_group(&self, target: Target<'_>) -> bool {
@@ -272,7 +296,7 @@ impl Grants {
     /// Whether an allow rule includes an action, directly or because the action comes with the
     /// rule's own action. What comes with an action that is denied is not included.
     fn includes(&self, rule: &Rule, action: Action, target: Target<'_>) -> bool {
-        use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
+        use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Request, Subscribe};
 
         match (rule.action, action) {
             // `subscribe:T` includes publishing to `T.dlq`, and joining the group that is named
@@ -283,6 +307,8 @@ impl Grants {
             (Subscribe, Describe) => {
                 self.is_effective(rule, target) || self.reads_source(rule, target)
             }
+            (Publish | Request, Request) => self.allows_request(rule, target),
+            (Request, Describe) => self.sends_requests_to(rule, target),
             (Govern, _) | (Operate, Inspect) => self.is_effective(rule, Target::CLUSTER),
             (rule_action, Describe) if rule_action.is_on_topics() => {
                 self.is_effective(rule, target)

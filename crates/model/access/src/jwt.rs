@@ -474,6 +474,10 @@ fn names_action(scope: &str) -> bool {
     if scope.starts_with("backup:") {
         return false;
     }
+    // The same holds for `request:read`, which has no subject.
+    if scope.starts_with("request") && !scope.contains(['/', '*']) {
+        return false;
+    }
     let word = scope.split_once(':').map_or(scope, |(word, _)| word);
     Action::all().any(|action| action.name() == word)
 }

@@ -24,6 +24,8 @@ pub struct Rule {
     pub(crate) action: Action,
     parts: Vec<Part>,
     is_prefix: bool,
+    /// For `request:STORE/SUBJECT`, the rule `describe:STORE`.
+    store: Option<Box<Self>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +74,9 @@ impl Part {
 impl Rule {
     /// Whether an issuer may grant this rule as a scope. It never may for an internal topic.
     pub(crate) fn is_grantable(&self) -> bool {
+        if let Some(store) = &self.store {
+            return store.is_grantable();
+        }
         if !matches!(self.action, Action::Publish | Action::Subscribe | Action::Describe) {
             return false;
         }
@@ -88,7 +93,8 @@ impl Rule {
     /// topic for a user with a prefix, such as `corp/ana`.
     #[must_use]
     pub fn has_user_in_topic(&self) -> bool {
-        self.action.is_on_topics() && self.parts.contains(&Part::User)
+        let rule = self.store.as_deref().unwrap_or(self);
+        rule.action.is_on_topics() && rule.parts.contains(&Part::User)
     }
 
     pub(crate) fn has_tenant(&self) -> bool {
@@ -110,6 +116,11 @@ impl Rule {
         } else {
             rest.is_empty() && matches!(target, Target::Name(_))
         }
+    }
+
+    /// Whether this is a rule for requests, and matches the store.
+    pub(crate) fn covers_store(&self, values: Placeholders<'_>, store: &str) -> bool {
+        self.store.as_ref().is_some_and(|rule| rule.covers(values, Target::Name(store)))
     }
 
     /// Whether the rule, as a deny rule, matches any name of the target. For a caller without a
@@ -185,7 +196,9 @@ impl Rule {
         }
 
         let (action, mut rest) = Action::split(text)?;
-        let mut rule = Self { text: text.to_owned(), action, parts: Vec::new(), is_prefix: false };
+        let store = if action == Action::Request { Some(Self::parse_store(rest)?) } else { None };
+        let mut rule =
+            Self { text: text.to_owned(), action, parts: Vec::new(), is_prefix: false, store };
         loop {
             if let Some(after) = rest.strip_prefix("{user}") {
                 rule.parts.push(Part::User);
@@ -221,6 +234,20 @@ impl Rule {
                 _ => rule.parts.push(Part::Text(literal.into())),
             }
             rest = chars.as_str();
+        }
+    }
+
+    /// Checks the name in a rule for requests, and returns the rule that describes its stores.
+    fn parse_store(name: &str) -> Result<Box<Self>, String> {
+        let parse_part = |part: &str| Self::parse(&format!("describe:{part}")).map(Box::new);
+        match name.split_once('/') {
+            Some((store, subject)) if !store.is_empty() && !subject.is_empty() => {
+                // A subject has the same characters as the name of a topic.
+                parse_part(subject)?;
+                parse_part(store)
+            }
+            None if name.ends_with('*') => parse_part(name),
+            Some(_) | None => Err("write request:STORE/SUBJECT, or request:STORE/*".to_owned()),
         }
     }
 

@@ -77,6 +77,32 @@ fn a_name_matches_exactly_or_by_prefix_and_case_matters() {
 }
 
 #[test]
+fn a_request_is_allowed_by_its_subject_or_by_publish() {
+    assert_verdicts(
+        &grants(&["request:a/start", "request:a/signal.*", "publish:b"], &["request:b/undo"], &[]),
+        &["request:a/start", "request:a/signal.paid", "describe:a", "request:b/cancel"],
+        &["request:a/cancel", "request:ab/start", "request:b/undo", "publish:a", "subscribe:a"],
+    );
+    assert_verdicts(
+        &grants(&["request:*"], &["publish:a", "request:b/*"], &[]),
+        &["request:c/start", "describe:c"],
+        &["request:a/start", "describe:a", "describe:b", "request:__audit/a", "describe:__audit"],
+    );
+    assert_verdicts(
+        &grants(&["publish:a"], &[], &["request:a/start"]),
+        &["request:a/start", "describe:a"],
+        &["request:a/cancel", "publish:a"],
+    );
+}
+
+#[test]
+fn a_rule_for_requests_names_a_store_and_a_subject() {
+    for name in ["a", "a/", "/start", "a/b/c", "a*/start", "a/start,cancel"] {
+        assert!(format!("request:{name}").parse::<Rule>().is_err(), "{name}");
+    }
+}
+
+#[test]
 fn a_wildcard_allows_names_with_two_underscores_but_no_internal_topic() {
     assert_verdicts(
         &grants(&["publish:*", "subscribe:__*"], &[], &[]),

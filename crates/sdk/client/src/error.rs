@@ -327,6 +327,8 @@ impl Error {
                     | ErrorCode::InstanceExists
                     | ErrorCode::ErasureInProgress
                     | ErrorCode::RestoreConflict
+                    | ErrorCode::StreamNotOpen
+                    | ErrorCode::RequestLimit
                     | ErrorCode::WrongFlowState
                     | ErrorCode::WrongTransactionState
                     | ErrorCode::TooLate
@@ -337,10 +339,11 @@ impl Error {
         })
     }
 
-    /// For `STREAM_CONFLICT`, the stream's last revision, or 0 if it does not exist.
+    /// For `STREAM_CONFLICT` and `STREAM_NOT_OPEN`, the stream's last revision, or 0 if it does not
+    /// exist.
     #[must_use]
     pub fn actual_revision(&self) -> Option<u64> {
-        if self.code() != Some(ErrorCode::StreamConflict) {
+        if !matches!(self.code(), Some(ErrorCode::StreamConflict | ErrorCode::StreamNotOpen)) {
             return None;
         }
         self.number("actual")

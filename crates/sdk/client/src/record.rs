@@ -7,7 +7,8 @@ use bytes::Bytes;
 use quipu_types::TimestampMs;
 use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::record::RecordHeader;
-use quipu_types::stream::{AUTHOR_HEADER, DELETED_HEADER, REVISION_HEADER};
+use quipu_types::stream::request::SUBJECT_HEADER;
+use quipu_types::stream::{AUTHOR_HEADER, DELETED_HEADER, REQUEST_HEADER, REVISION_HEADER};
 
 use crate::convert::{IntoName, IntoPayload};
 
@@ -157,6 +158,13 @@ impl Record {
     #[must_use]
     pub fn author(&self) -> Option<&str> {
         self.store_header(AUTHOR_HEADER)
+    }
+
+    /// The subject, if the event was stored by [`crate::stream::Streams::request`].
+    #[must_use]
+    pub fn request_subject(&self) -> Option<&str> {
+        self.store_header(REQUEST_HEADER)?;
+        self.header_text(SUBJECT_HEADER)
     }
 
     /// A header that only the leader writes in a store, and that proves nothing elsewhere.

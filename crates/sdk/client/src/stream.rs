@@ -14,6 +14,7 @@
 //! ```
 
 mod list;
+mod request;
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ use crate::record::{NewRecord, Receipt, Record};
 use crate::shared::Shared;
 use crate::{Error, Result, TraceContext};
 pub use list::Listing;
+pub use request::Labelled;
 
 /// The `max` of a read that requests as many events as a page can have.
 const FULL_PAGE: u32 = 0;
@@ -114,12 +116,21 @@ impl Streams {
             timeout_ms: 0,
         };
         let (response, partition) = self.call("append to", store, stream, request).await?;
+        Ok(self.appended(store, partition, &response))
+    }
 
-        let v1::AppendStreamResponse { first_revision, last_revision, is_duplicate, .. } = response;
+    fn appended(
+        &self,
+        store: &str,
+        partition: u32,
+        response: &v1::AppendStreamResponse,
+    ) -> Appended {
+        let &v1::AppendStreamResponse { first_revision, last_revision, is_duplicate, .. } =
+            response;
         let offset = Some(response.offset);
         let timestamp = self.shared.channels.now();
         let receipt = Receipt { topic: store.into(), partition, offset, timestamp, is_duplicate };
-        Ok(Appended { first_revision, last_revision, receipt })
+        Appended { first_revision, last_revision, receipt }
     }
 
     /// Appends a record to the stream of its key, or else of its id.

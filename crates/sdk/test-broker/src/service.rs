@@ -76,6 +76,8 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Streams/AppendEach" => call.streaming(streams::append_each),
         "Streams/Read" => call.unary(streams::read),
         "Streams/List" => call.unary(streams::labels::list),
+        "Streams/Request" => call.unary(streams::requests::send),
+        "Streams/GetLabel" => call.unary(streams::requests::get_label),
         "Streams/Delete" => call.unary(streams::delete),
         "Schemas/RegisterSchema" => call.unary(|state, request| state.registry.register(request)),
         "Schemas/Announce" => call.unary(|state, request| state.registry.announce(request)),

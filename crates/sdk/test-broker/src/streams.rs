@@ -1,6 +1,7 @@
 //! The service `Streams`.
 
 pub(crate) mod labels;
+pub(crate) mod requests;
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use quipu_proto::v1;
 use quipu_types::record::Record;
+use quipu_types::stream::request::Stored;
 use quipu_types::stream::{
     Appended, Entry, Head, Hold, Labelled, Page, StreamError, Write, check_place, page_bytes_max,
 };
@@ -85,11 +87,14 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
     let hold = Hold::new(topic.config.lifetime().retention_ms, now);
     let events = topic.partition_mut(stream.partition)?.stream(&stream.name);
 
-    let find_event = |id| {
+    let find_event = |id: &[u8]| {
         events.iter().find_map(|(offset, record)| {
-            Entry::of(record)
-                .filter(|entry| entry.id == id)
-                .map(|entry| (entry.head.revision, *offset))
+            let entry = Entry::of(record)?;
+            let has_id = match Stored::of(record) {
+                Some(request) => request.id == id,
+                None => entry.id == id,
+            };
+            has_id.then_some((entry.head.revision, *offset))
         })
     };
     let head = head_at(events.last());
@@ -102,7 +107,8 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
         hold.check(write, Labelled::fold(events).as_ref(), is_truncated)?;
     }
 
-    let batch = write.batch(head.revision, now)?.with_log_append_time(now);
+    let headers = requests::admit(events, write, now)?;
+    let batch = write.batch_with(head.revision, now, &headers)?.with_log_append_time(now);
     check_limits(&batch, &topic.config, v1::Acks::Quorum)?;
     if let Some(first) = invalid_delays(&batch, &topic.config, now).first() {
         return Err(Refusal::new(ErrorCode::InvalidDelay, &first.message));

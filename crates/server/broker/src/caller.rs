@@ -20,6 +20,7 @@ mod names;
 mod queues;
 mod quotas;
 mod records;
+mod requests;
 mod restore;
 mod schema_users;
 mod schemas;
@@ -490,12 +491,14 @@ impl Rights<'_> {
     /// name, and also the deciding rule, which would reveal the name.
     fn check_unnamed(&self, action: Action, name: &str) -> Result<(), AccessError> {
         let Err(error) = self.check(action, name) else { return Ok(()) };
-        if self.is_behind || self.allows(Action::Describe, name) {
+        let topic = action.without_subject(name);
+        if self.is_behind || self.allows(Action::Describe, topic) {
             return Err(error);
         }
 
         let principal = self.caller.principal().clone();
-        let permission = Box::new(Permission { action, name: "(a hidden topic)".to_owned() });
+        let name = name.replacen(topic, "(a hidden topic)", 1);
+        let permission = Box::new(Permission { action, name });
         let reason = format!(
             "{principal} lacks {permission}; `quipu access denied` shows an administrator its name"
         );

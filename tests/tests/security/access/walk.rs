@@ -157,6 +157,8 @@ fn of_streams(stream: &v1::StreamRef) -> Vec<Probe> {
         guarded(&["publish:fees"], requests::append(stream, &["1"])),
         guarded(&["subscribe:fees"], requests::read_stream(stream)),
         guarded(&["subscribe:fees"], requests::list_streams(stream)),
+        guarded(&["request:fees/start"], requests::request_stream(stream, "start")),
+        guarded(&["subscribe:fees"], requests::get_label(stream)),
         guarded(&["delete:fees"], requests::delete_stream(stream)),
     ]
 }
@@ -401,6 +403,7 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "Produce",
         "Read",
         "Receive",
+        "Request",
         "Search",
         "Settle",
         "Stage",

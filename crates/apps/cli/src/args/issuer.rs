@@ -92,8 +92,8 @@ pub struct IssuerArgs {
     /// browser token, which lasts 8 hours.
     #[arg(long, value_name = "ID")]
     pub console_client: Option<String>,
-    /// Let scopes with publish, subscribe and describe allow these actions without a role. By
-    /// default, scopes only limit what roles allow.
+    /// Let scopes with publish, request, subscribe and describe allow these actions without a role.
+    /// By default, scopes only limit what roles allow.
     #[arg(long)]
     pub may_grant: bool,
     /// Return the settings that this command omits to their defaults. Without this flag, omitting a

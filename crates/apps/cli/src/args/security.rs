@@ -144,8 +144,8 @@ pub enum RoleVerb {
     /// Creates a role, or replaces all its rules.
     ///
     /// A rule is ACTION:NAME, where NAME is exact or ends in *. Actions on topics: describe,
-    /// publish, subscribe, create, alter, delete. On groups: join, reset, forget. On the cluster,
-    /// without a name: inspect, operate, backup, govern.
+    /// publish, subscribe, create, alter, delete. On stores: request:STORE/SUBJECT. On groups:
+    /// join, reset, forget. On the cluster, without a name: inspect, operate, backup, govern.
     #[command(
         after_help = "Examples:\n  quipu role set sms --allow subscribe:fees --allow join:sms\n  \
         quipu role set clerk --allow 'publish:court.*' --deny publish:court.sealed"

@@ -7,7 +7,7 @@ use super::label::{Label, Phase};
 use crate::record::Record;
 use crate::{Offset, TimestampMs};
 
-const TENANT_HEADER: &str = "ce_tenant";
+pub(super) const TENANT_HEADER: &str = "ce_tenant";
 
 /// A stream that has a label and its first event, and is not deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]

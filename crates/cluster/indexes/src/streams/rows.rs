@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, Record, RecordsIter};
-use quipu_types::stream::{Entry, Head};
+use quipu_types::stream::{Entry, Head, request};
 use quipu_types::{Offset, PartitionId};
 use sha2::{Digest, Sha256};
 
@@ -16,6 +16,7 @@ use crate::row::{Derived, Keys, Row};
 const HEAD: u8 = 1;
 const REVISION: u8 = 2;
 const ID: u8 = 3;
+const ALLOWANCE: u8 = 4;
 const HASH_BYTES: usize = 16;
 
 /// Where an event is, in its partition and in its stream.
@@ -46,6 +47,27 @@ impl Row for EventRow {
     }
 }
 
+/// How much of a [`request::allowance`] is used, as of the request at `offset`.
+pub(crate) struct AllowanceRow {
+    pub(crate) offset: Offset,
+    pub(crate) used_units: u64,
+}
+
+impl Row for AllowanceRow {
+    fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::new();
+        bytes.put_u64(self.offset.get());
+        bytes.put_u64(self.used_units);
+        bytes.freeze()
+    }
+
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let offset = Offset::new(bytes.try_get_u64().ok()?);
+        let used_units = bytes.try_get_u64().ok()?;
+        bytes.is_empty().then_some(Self { offset, used_units })
+    }
+}
+
 pub(crate) fn derive(
     handle: &PartitionHandle,
     offsets: Range<Offset>,
@@ -70,7 +92,14 @@ pub(crate) fn derive(
             let Some(Entry { stream, id, head }) = Entry::of(&record) else { break };
             let value = EventRow { offset, head }.encode();
             derived.rows.push((revision_key(partition, stream, head.revision), value.clone()));
-            derived.rows.push((id_key(partition, stream, id), value.clone()));
+            if let Some(request) = request::Stored::of(&record) {
+                let used = AllowanceRow { offset, used_units: request.used_units }.encode();
+                derived.rows.push((allowance_key(partition, stream, &request.allowance), used));
+                derived.rows.push((id_key(partition, stream, &request.id), value.clone()));
+            } else {
+                derived.rows.push((id_key(partition, stream, id), value.clone()));
+            }
+
             // The events of a batch belong to one stream, so the last one is its head.
             let is_last = offset.plus(1) == derived.end;
             if is_last {
@@ -122,6 +151,10 @@ pub(crate) fn revision_key(partition: PartitionId, stream: &[u8], revision: u64)
 
 pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8> {
     Keys::STREAMS.row(partition, &[&[ID], &hash(stream, id)])
+}
+
+pub(crate) fn allowance_key(partition: PartitionId, stream: &[u8], allowance: &[u8]) -> Vec<u8> {
+    Keys::STREAMS.row(partition, &[&[ALLOWANCE], &hash(stream, allowance)])
 }
 
 /// The hash that stands for a stream's name and an event's id in a key. Keys must not contain the

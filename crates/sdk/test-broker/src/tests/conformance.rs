@@ -6,6 +6,7 @@ mod groups;
 mod labels;
 mod queues;
 mod records;
+mod requests;
 mod streams;
 mod topics;
 mod wire;
@@ -110,6 +111,12 @@ suite! {
         invalid_listings_are_rejected,
         a_held_stream_is_not_trimmed_and_an_open_one_is_not_deleted,
         a_partly_trimmed_stream_has_expired_and_its_key_is_free_once_it_is_gone,
+    ]
+    requests: [
+        a_stream_accepts_requests_from_its_start_until_it_closes,
+        a_request_shares_its_id_with_no_append_and_no_other_subject,
+        the_subjects_of_one_kind_use_one_allowance,
+        an_invalid_request_is_rejected_without_effect,
     ]
     streams: [
         an_append_is_stored_only_if_the_stream_is_as_expected,

@@ -49,7 +49,7 @@ impl Caller {
     /// Checks a write against the stream's current state, and appends it on the condition that no
     /// conflicting write is applied in between. Starts over if one is. The loop ends because the
     /// check fails after the deadline.
-    async fn decide_and_append(
+    pub(super) async fn decide_and_append(
         &self,
         id: PartitionId,
         write: &Arc<Write>,
@@ -61,14 +61,16 @@ impl Caller {
 
         loop {
             let route = broker.streams().route(id, write.stream(), deadline).await?;
-            let (head, check, _lock) =
+            let (head, headers, check, _lock) =
                 match broker.streams().decide(&route, write, deadline).await? {
                     Decision::Duplicate(earlier) => return Ok(earlier),
-                    Decision::Propose { head, check, lock } => (head, check, lock),
+                    Decision::Propose { head, headers, check, lock } => {
+                        (head, headers, check, lock)
+                    }
                 };
 
-            let batch =
-                write.batch(head, broker.node.cluster_time()).map_err(StreamsError::from)?;
+            let now = broker.node.cluster_time();
+            let batch = write.batch_with(head, now, &headers).map_err(StreamsError::from)?;
             let entries =
                 vec![ProduceEntry { topic, partition, batch, corrects_max_timestamp: false }];
             let command = ProduceCommand { acks: Acks::Quorum, deadline, begun, entries };

@@ -148,6 +148,8 @@ fn status_code(code: ErrorCode) -> Code {
         | E::StreamsOnly
         | E::ErasureInProgress
         | E::NotAStore
+        | E::StreamNotOpen
+        | E::RequestLimit
         | E::WrongFlowState
         | E::IncompatibleSchema
         | E::SubjectNotDeleted

@@ -11,6 +11,7 @@ use super::validate;
 
 pub(super) fn register(methods: &mut Methods) {
     methods.unary(append).unary(read).unary(list).unary(delete);
+    methods.unary(send_request).unary(get_label);
 }
 
 pub(super) async fn append(
@@ -40,6 +41,22 @@ async fn list(call: Call, request: v1::ListStreamsRequest) -> Handled<v1::ListSt
         call.caller.list_streams(partition, query, &call.fetch_quota(), call.deadline).await?;
     call.hold_until_written(permit);
     Ok(found.into())
+}
+
+async fn send_request(
+    call: Call,
+    request: v1::RequestStreamRequest,
+) -> Handled<v1::AppendStreamResponse> {
+    let partition = parse_partition(request.stream.as_ref())?;
+    Ok(call.caller.request_stream(partition, request.into(), call.deadline).await?.into())
+}
+
+async fn get_label(call: Call, request: v1::GetLabelRequest) -> Handled<v1::GetLabelResponse> {
+    let partition = parse_partition(request.stream.as_ref())?;
+    let stream = request.stream.unwrap_or_default().name;
+    let status = call.caller.stream_status(partition, &stream, call.deadline).await?;
+    let label = status.label.map(|label| label.to_string());
+    Ok(v1::GetLabelResponse { head: status.head, label, error: None })
 }
 
 async fn delete(call: Call, request: v1::DeleteStreamRequest) -> Handled<v1::DeleteStreamResponse> {
