@@ -4,7 +4,7 @@
 use quipu_client::{Client, Error, NewRecord, Producer, Record, Result, framework};
 use quipu_types::dead_letters::origin;
 use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
-use quipu_types::stream::STORE_HEADERS;
+use quipu_types::stream::{DELETED_HEADER, STORE_HEADERS};
 use tokio::time::Instant;
 
 use crate::decode::Decoder;
@@ -138,7 +138,8 @@ impl Replay {
     fn copy_of(&self, record: Record) -> NewRecord {
         let Record { topic, partition, offset, key, value, mut headers, .. } = record;
         let origin = origin(&topic, partition, offset);
-        headers.retain(|header| header.key() != HEADER && !STORE_HEADERS.contains(&header.key()));
+        headers.retain(|header| ![HEADER, DELETED_HEADER].contains(&header.key()));
+        headers.retain(|header| !STORE_HEADERS.contains(&header.key()));
         // Records without a key keep their order only if they stay together. A delayed record has
         // no order, and must be where its ticket cancels it.
         let is_hashed = key.is_some() || headers.iter().any(|it| it.key() == TICKET_HEADER);

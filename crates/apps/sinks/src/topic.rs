@@ -9,7 +9,7 @@ use quipu_client::{
 };
 use quipu_types::dead_letters::{REDRIVE_COUNT, REDRIVE_GROUP, origin};
 use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
-use quipu_types::stream::STORE_HEADERS;
+use quipu_types::stream::{DELETED_HEADER, STORE_HEADERS};
 
 use crate::config::{ClusterConfig, Delayed, Sample, TopicConfig};
 use crate::error::Cause;
@@ -18,7 +18,7 @@ use crate::source::{PAUSE_MIN, Source, next_batch};
 /// The header with the position of a copy's original, such as `fees/3@17`.
 const COPY_HEADER: &str = "quipu-copy";
 /// Headers that would make the readers of the target skip or misread a copy.
-const OMITTED_HEADERS: [&str; 2] = [REDRIVE_GROUP, REDRIVE_COUNT];
+const OMITTED_HEADERS: [&str; 3] = [DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
 /// Number of buckets into which keys are hashed for sampling. It is a prime, so that a sample is
 /// independent of the keys' partitions.
 const BUCKETS: u32 = 1_000_003;

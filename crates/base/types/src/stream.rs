@@ -42,9 +42,9 @@ pub const ID_HEADER: &str = "ce_id";
 /// The headers that a new event must not have.
 pub const RESERVED_HEADERS: [&str; 5] =
     [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REQUEST_HEADER, REDRIVE_COUNT];
-/// The headers that are true only of a stream's own event, and that a copy must not have.
-pub const STORE_HEADERS: [&str; 5] =
-    [REVISION_HEADER, DELETED_HEADER, AUTHOR_HEADER, REQUEST_HEADER, LABEL_HEADER];
+/// The headers that are true only of a stream's own event, and that a copy must not have. A
+/// redriven deletion keeps [`DELETED_HEADER`], which is all that shows its type.
+pub const STORE_HEADERS: [&str; 4] = [REVISION_HEADER, AUTHOR_HEADER, REQUEST_HEADER, LABEL_HEADER];
 /// The topic setting that is `on` for a store.
 pub const SETTING: &str = "streams";
 /// The number of partitions of a store, unless its creator or a policy chooses one.
