@@ -34,6 +34,9 @@ const PYTHON: &[(&str, &PythonSuite, &[&str])] = &[
     ("deploy", &python::ALERTS, &["--offline"]),
 ];
 
+/// The arguments with which `cargo test` runs the examples in the documentation.
+const DOC_TESTS: &[&str] = &["--doc", "--config=build.rustdoc='xtask/rustdoc-if-examples.sh'"];
+
 /// What the tests of a folder read or start, although cargo does not know of it.
 const FURTHER_INPUTS: &[(&str, &[&str])] = &[
     ("tests", parts::OF_PROCESSES),
@@ -186,7 +189,7 @@ fn other_jobs(chosen: &Choice) -> Result<Vec<Job>> {
         }
     }
     if chosen.has("crates/sdk/client") {
-        jobs.push(Job::Cargo("examples in documentation", debug::arguments("test", &["--doc"])));
+        jobs.push(Job::Cargo("examples in documentation", debug::arguments("test", DOC_TESTS)));
     }
     jobs.extend(others.into_iter().map(Job::Tests));
     Ok(jobs)
