@@ -5,14 +5,27 @@ use std::path::Path;
 use quipu_fuzz::{Mutator, TARGETS, Target, caught, find, load};
 use quipu_runtime::first_seed;
 
+/// The quick set runs a target's number of mutations divided by this.
+const QUICK_DIVISOR: usize = 5;
+
 macro_rules! mutations {
     ($($name:ident: $count:literal,)+) => {
         $(
             #[test]
             fn $name() {
-                mutate(stringify!($name), $count);
+                mutate(stringify!($name), $count / QUICK_DIVISOR);
             }
         )+
+
+        mod all {
+            $(
+                #[test]
+                #[ignore = "long: all mutations"]
+                fn $name() {
+                    super::mutate(stringify!($name), $count);
+                }
+            )+
+        }
 
         #[test]
         fn every_target_is_tried() {

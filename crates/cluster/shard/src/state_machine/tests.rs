@@ -249,7 +249,17 @@ fn a_retry_gets_its_first_offset_and_a_gap_its_reason() {
 /// bytes.
 #[test]
 fn the_same_entries_give_the_same_outcomes_and_bytes_whatever_happens_to_a_replica() {
-    for seed in seeds(0..24) {
+    compare_steady_and_shaken(0..6);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn the_same_entries_give_the_same_outcomes_and_bytes_in_a_wide_range_of_seeds() {
+    compare_steady_and_shaken(6..24);
+}
+
+fn compare_steady_and_shaken(offsets: std::ops::Range<u64>) {
+    for seed in seeds(offsets) {
         let mut rng = Rng::seeded(seed);
         let (mut steady, mut shaken) = (Replica::new(), Replica::new());
         let mut log: Vec<Vec<Command>> = Vec::new();

@@ -168,7 +168,17 @@ fn members_that_read_the_same_differ_by_one_at_most() {
 
 #[test]
 fn no_move_makes_it_more_even_whatever_members_read() {
-    for seed in seeds(0..20_000) {
+    check_unlike_members(0..2_000);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn no_move_makes_it_more_even_in_a_wide_range_of_seeds() {
+    check_unlike_members(2_000..20_000);
+}
+
+fn check_unlike_members(offsets: std::ops::Range<u64>) {
+    for seed in seeds(offsets) {
         let random = &mut Random::new(seed);
         let mut target = Target::new();
         // Each round starts from the previous round's assignment.

@@ -56,6 +56,7 @@ fn all_ask(group: &Group) {
 /// Uses nearly the maximum number of partitions in a cluster, in topics of the maximum size. An
 /// algorithm that scanned all of a member's partitions for each move would not finish.
 #[test]
+#[ignore = "long: it assigns 190,000 partitions five times"]
 fn members_that_join_one_after_the_other_share_all_partitions_of_a_cluster() {
     const TOPICS: u8 = 19;
     let groups = &mut Groups::default();

@@ -12,7 +12,7 @@ use super::model::Model;
 use super::random::Random;
 use crate::{Answer, Command, GroupName, GroupState, Groups, RowKey};
 
-const SEQUENCES_QUICK: u64 = 16_000;
+const SEQUENCES_QUICK: u64 = 2_000;
 const SEQUENCES: u64 = 100_000;
 
 struct Run {

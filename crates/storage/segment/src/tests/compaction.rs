@@ -220,7 +220,7 @@ fn run(seed: u64) {
 
 #[test]
 fn of_each_key_the_newest_record_stays_whatever_happens() {
-    for seed in seeds(0..400) {
+    for seed in seeds(0..100) {
         run(seed);
     }
 }
@@ -228,7 +228,7 @@ fn of_each_key_the_newest_record_stays_whatever_happens() {
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn the_newest_records_stay_in_a_wide_range_of_seeds() {
-    for seed in seeds(400..2_000) {
+    for seed in seeds(100..2_000) {
         run(seed);
     }
 }

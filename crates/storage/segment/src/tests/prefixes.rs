@@ -132,7 +132,7 @@ fn run(seed: u64) {
 
 #[test]
 fn no_key_reappears_or_is_lost_however_both_replicas_were_compacted() {
-    for seed in seeds(0..50) {
+    for seed in seeds(0..12) {
         run(seed);
     }
 }
@@ -140,15 +140,17 @@ fn no_key_reappears_or_is_lost_however_both_replicas_were_compacted() {
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn no_key_reappears_or_is_lost_in_a_wide_range_of_seeds() {
-    for seed in seeds(50..250) {
+    for seed in seeds(12..250) {
         run(seed);
     }
 }
 
-/// A crash at any disk mutation leaves either the whole old log or the whole copy.
-fn crash_everywhere(seed: u64) -> [u64; 2] {
+/// A crash at any disk mutation leaves either the whole old log or the whole copy. Tries every
+/// `stride`th mutation, and the seed chooses which.
+fn crash_at_steps(seed: u64, stride: u64) -> [u64; 2] {
+    assert_eq!(stride % 2, 1, "power cuts and restarts must alternate");
     let mut outcomes = [0, 0];
-    for step in 1.. {
+    for step in (1 + seed % stride..).step_by(usize::try_from(stride).unwrap()) {
         let mut mine = replica(seed * 2, None);
         let theirs = replica(seed * 2 + 1, Some(&mine.model));
         let Some(at) = damage(&mut mine) else { return outcomes };
@@ -193,13 +195,23 @@ fn crash_everywhere(seed: u64) -> [u64; 2] {
 }
 
 #[test]
+fn a_crash_leaves_the_old_log_or_the_copy() {
+    check_crashes(9);
+}
+
+#[test]
+#[ignore = "long: a minute or two"]
 fn a_crash_at_any_step_leaves_the_old_log_or_the_copy_and_never_some_of_each() {
+    check_crashes(1);
+}
+
+fn check_crashes(stride: u64) {
     let is_covered =
-        |all: [u64; 2], seeds: &Seeds| all.iter().all(|count| *count > seeds.scaled(9));
+        |all: [u64; 2], seeds: &Seeds| all.iter().all(|count| *count > seeds.scaled(9) / stride);
     let mut all = [0, 0];
     let mut seeds = seeds(0..4);
     while let Some(seed) = seeds.next_until(is_covered(all, &seeds)) {
-        let outcomes = crash_everywhere(seed);
+        let outcomes = crash_at_steps(seed, stride);
         all = [all[0] + outcomes[0], all[1] + outcomes[1]];
     }
     assert!(is_covered(all, &seeds), "{all:?}");

@@ -7,7 +7,7 @@ use quipu_sim::{Plant, Trace, run_seed, run_seeds};
 
 use crate::check_found;
 
-const SEEDS_QUICK: u64 = 800;
+const SEEDS_QUICK: u64 = 200;
 const SEEDS: u64 = 10_000;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 2_000;
@@ -91,5 +91,11 @@ fn planted_faults_are_found() {
 /// Indexes are derived data and are rebuilt at startup.
 #[test]
 fn indexes_that_never_reach_the_disk_do_no_harm() {
-    run(0..500, Some(Plant::IndexFlushLies));
+    run(0..100, Some(Plant::IndexFlushLies));
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn indexes_that_never_reach_the_disk_do_no_harm_in_a_wide_range_of_seeds() {
+    run(100..500, Some(Plant::IndexFlushLies));
 }

@@ -6,8 +6,8 @@ use crate::{check_found, check_seeds, check_traces, program};
 use quipu_sim::Failure;
 use quipu_sim::l1::{Census, Event, Plant, run_seeds};
 
-const SEEDS_QUICK: u64 = 20;
-const SEEDS: u64 = 300;
+const SEEDS_QUICK: u64 = 10;
+const SEEDS: u64 = 310;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 1_000;
 

@@ -376,7 +376,17 @@ fn check_snapshot(
 
 #[test]
 fn replicas_agree_after_any_crash_and_snapshot() {
-    for seed in seeds(0..10_000) {
+    run_seeds(0..2_000);
+}
+
+#[test]
+#[ignore = "long: a wide range of seeds"]
+fn replicas_agree_in_a_wide_range_of_seeds() {
+    run_seeds(2_000..10_000);
+}
+
+fn run_seeds(offsets: std::ops::Range<u64>) {
+    for seed in seeds(offsets) {
         run(seed);
     }
 }
