@@ -26,6 +26,7 @@ paths:
         - { name: after, in: query, schema: { type: string }, description: "Queues deliver the event after this time, such as `10m`." }
         - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
         - { name: Delay-Ticket, in: header, schema: { type: string }, description: "Instead of `after` or `at`: a ticket that the caller has drawn for this topic and key. It cancels the copies of all attempts." }
+        - { name: Delay-Ticket-Is-New, in: header, schema: { type: boolean }, description: "Nobody can have cancelled the ticket yet, so the event may go to a partition that was added to the topic." }
         - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
         - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
         - $ref: "#/components/parameters/idempotencyKey"

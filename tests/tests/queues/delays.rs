@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, ensure};
 use quipu_client::queue::{DUE_HEADER, NewQueue, SettleOutcome, Ticket};
 use quipu_client::{Client, ErrorCode, NewRecord, NewTopic, Start};
-use quipu_testkit::{Cluster, replicas, until};
-use quipu_types::TimestampMs;
+use quipu_testkit::{Cluster, ClusterOptions, replicas, until};
+use quipu_types::{TimestampMs, key_hash};
 
 use super::cluster::{QUEUE, TOPIC, move_to, publish};
 use super::crowds::{WAIT, has_only, receive};
@@ -195,5 +195,42 @@ async fn a_trim_renews_a_cancellation_and_an_expired_ticket_is_rejected() -> Res
     let expired = Ticket::new(&record, TimestampMs::new(client.now().get() - 8 * 24 * HOUR_MS));
     let error = client.publish(expired.attach(record)?).await.err().context("it was stored")?;
     ensure!(error.code() == Some(ErrorCode::InvalidDelay), "{error}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retention_renews_a_cancellation_and_the_last_events_do_not_count_it() -> Result<()> {
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
+    cluster.node(1).set_flag("storage.retention-interval=1s");
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let client = cluster.client().await?;
+    let topic = NewTopic::new(TOPIC).partitions(1).set("retention-bytes", "1MiB");
+    client.admin().create_topic(topic).await?;
+
+    let record = NewRecord::new(TOPIC, "copy");
+    let ticket = Ticket::new(&record, TimestampMs::new(client.now().get() + HOUR_MS));
+    client.publish(NewRecord::new(TOPIC, "first")).await?;
+    client.publish(NewRecord::new(TOPIC, "last")).await?;
+    client.queues().cancel(&ticket).await?;
+    let args = ["sub", TOPIC, "--from", "-1", "--until", "end", "-o", "raw"];
+    let printed = Operator::of(&cluster)?.run(&args).await?.good()?.stdout;
+    ensure!(printed.trim() == "last", "{printed}");
+
+    let offset_of =
+        async |start: Start| anyhow::Ok(client.reader(TOPIC).from(start).find_starts().await?[&0]);
+    let markers_end = offset_of(Start::Latest).await?;
+    // Hashes cannot be compressed.
+    let hashes = (0..150_000_u32).map(|number| key_hash(&number.to_be_bytes()));
+    let noise = Vec::from_iter(hashes.flat_map(u32::to_be_bytes));
+    for _ in 0..5 {
+        client.publish(NewRecord::new(TOPIC, noise.clone())).await?;
+    }
+    until("a trim of the marker", WAIT, async || {
+        ensure!(offset_of(Start::Earliest).await? >= markers_end, "the log still has it");
+        Ok(())
+    })
+    .await?;
+    ensure!(offset_of(Start::Latest).await? > markers_end + 5, "no marker was appended");
     Ok(())
 }

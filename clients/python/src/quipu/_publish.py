@@ -143,6 +143,8 @@ def publish(
     headers = {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()}
     if ticket is not None:
         headers["delay-ticket"] = quote(ticket)
+    if needs_ticket:
+        headers["delay-ticket-is-new"] = "true"
     request = {"params": present(**parameters), "headers": headers, "content": record["value"]}
     path = route(topic, "events")
     try:

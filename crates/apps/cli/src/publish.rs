@@ -232,8 +232,8 @@ impl Template {
     /// Gives a record its due time and its ticket, if events are delayed.
     fn delayed(&self, record: NewRecord) -> anyhow::Result<(NewRecord, Option<Ticket>)> {
         let Some(delay) = &self.delay else { return Ok((record, None)) };
-        let ticket = delay.ticket(&record);
-        Ok((ticket.attach(record)?, Some(ticket)))
+        let (record, ticket) = delay.attach(record)?;
+        Ok((record, Some(ticket)))
     }
 
     /// Builds the record for an input event.

@@ -103,7 +103,7 @@ async fn enforce_limits(
 }
 
 async fn execute(local: &Node, shard: &Shard, mut actions: BTreeMap<PartitionId, RetentionAction>) {
-    Box::pin(renew_cancellations(local, &mut actions)).await;
+    Box::pin(renew_cancellations(local, shard, &mut actions)).await;
 
     let image = local.image();
     let commands = commands_for(local, &actions).await;
@@ -123,13 +123,18 @@ async fn execute(local: &Node, shard: &Shard, mut actions: BTreeMap<PartitionId,
     }
 }
 
-/// Removes the trims whose cancellations cannot be renewed in this pass.
-async fn renew_cancellations(local: &Node, actions: &mut BTreeMap<PartitionId, RetentionAction>) {
+/// Shortens the trims whose cancellations cannot all be renewed in this pass.
+async fn renew_cancellations(
+    local: &Node,
+    shard: &Shard,
+    actions: &mut BTreeMap<PartitionId, RetentionAction>,
+) {
     let deadline = local.commit_deadline();
     let mut renewals = Vec::new();
     for (&partition, action) in &*actions {
         if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = action {
-            let renewing = local.renew_cancellations(partition, cut.to, false, deadline);
+            let skips_damage = cut.records_by_size > 0;
+            let renewing = local.renew_cancellations(partition, cut.to, skips_damage, deadline);
             renewals.push(async move { (partition, renewing.await) });
         }
     }
@@ -138,9 +143,25 @@ async fn renew_cancellations(local: &Node, actions: &mut BTreeMap<PartitionId, R
     while let Some((partition, result)) = results.next().await {
         if let Err(reason) = result {
             tracing::warn!(%partition, %reason, "retention waits until cancellations are copied");
-            actions.remove(&partition);
+            let part = actions.remove(&partition).and_then(|it| renewed_part(shard, partition, it));
+            actions.extend(part.map(|action| (partition, action)));
         }
     }
+}
+
+/// A partition that grows during each pass would never be trimmed if a trim had to be whole.
+fn renewed_part(
+    shard: &Shard,
+    partition: PartitionId,
+    mut action: RetentionAction,
+) -> Option<RetentionAction> {
+    let handle = shard.partition(partition)?;
+    if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = &mut action {
+        let log_start = handle.progress().log_start();
+        let end = handle.queues().borrow().unrenewed(log_start..cut.to).start.min(cut.to);
+        *cut = cut.below(end, handle.bytes_between(end, cut.to))?;
+    }
+    Some(action)
 }
 
 async fn commands_for(

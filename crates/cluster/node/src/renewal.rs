@@ -34,17 +34,27 @@ impl Node {
                 return Err("this replica is behind".to_owned());
             }
 
-            let offsets = handle.queues().borrow().unrenewed(log.log_start()..to);
-            if offsets.is_empty() {
-                return Ok(());
-            }
+            let now = self.cluster_time();
+            let renewal = handle.queues().borrow().renewal(now, log.log_start()..to);
+            let Some(renewal) = renewal else { return Ok(()) };
             if deadline.is_past(&self.clock) {
-                return Err(format!("the copy has reached offset {} of {to}", offsets.start));
+                return Err(format!(
+                    "the copy has reached offset {} of {to}",
+                    renewal.offsets.start
+                ));
             }
 
-            let renewal = Renewal::new(self.cluster_time(), offsets);
             let reading = run_blocking(move || read(&handle, renewal, skips_damage));
-            let renewal = reading.await.map_err(|_| "the node is stopping")??;
+            let mut renewal = reading.await.map_err(|_| "the node is stopping")??;
+            // It may use the reserve of a full disk, but must not prevent the trim that frees it.
+            if self.consensus.disk().admit_entries(renewal.bytes()).is_err() {
+                renewal.forget_all();
+            }
+            if renewal.forgotten > 0 {
+                let count = renewal.forgotten;
+                tracing::warn!(%partition, count, "no space to keep old cancellations: later copies of their events will be delivered");
+            }
+
             let applying =
                 shard.change_queues(partition, Command::Renew(Box::new(renewal)), deadline);
             applying.await.map_err(|error| error.to_string())?.ok_or("the partition is moving")?;
@@ -58,6 +68,7 @@ fn read(
     skips_damage: bool,
 ) -> Result<Renewal, String> {
     let mut next = renewal.offsets.start;
+    let mut damaged = 0_u64;
     for _ in 0..READS_MAX {
         if next >= renewal.offsets.end {
             break;
@@ -67,6 +78,7 @@ fn read(
         let batches = match handle.read(next, READ_BYTES).or_else(|_| handle.read(next, 1)) {
             Ok(batches) => batches,
             Err(ReadError::Corrupt(_)) if skips_damage => {
+                damaged += 1;
                 next = next.plus(1);
                 continue;
             }
@@ -85,6 +97,9 @@ fn read(
         }
     }
 
+    if damaged > 0 {
+        tracing::warn!(partition = %handle.id(), damaged, "deleting damaged offsets, which may have had cancellations");
+    }
     renewal.offsets.end = renewal.offsets.end.min(next);
     Ok(renewal)
 }

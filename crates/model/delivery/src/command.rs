@@ -119,6 +119,12 @@ pub struct Renewal {
     /// How many cancellations earlier renewals have appended among `offsets`.
     pub(crate) replaced: u64,
     pub(crate) targets: Vec<(TimestampMs, Target)>,
+    /// How many renewed cancellations the partition has beyond its limit.
+    #[serde(skip)]
+    pub(crate) excess: u64,
+    /// How many cancellations are left out although their tickets may be valid.
+    #[serde(skip)]
+    pub forgotten: usize,
 }
 
 /// What a census has found for one queue.

@@ -154,7 +154,7 @@ impl Queues {
     }
 
     fn renew(&mut self, renewal: &Renewal, log: Progress) -> Applied {
-        let Renewal { now, offsets, replaced, targets } = renewal;
+        let Renewal { now, offsets, replaced, targets, .. } = renewal;
         let is_next = !offsets.is_empty() && self.unrenewed(offsets.clone()) == *offsets;
         if !is_next || targets.len() > QUEUE_CALL_ITEMS_MAX {
             return Reply::Stale.into();

@@ -17,6 +17,9 @@ use crate::queues::Queues;
 const MARGIN_MS: i64 = 24 * 3_600_000;
 /// The size of a due time and a ticket's hash in a marker.
 const TARGET_BYTES: u64 = 39;
+/// Beyond this many renewed cancellations, the oldest are not renewed again. A publisher could
+/// otherwise make a log grow for a year, whatever its retention.
+pub(crate) const RENEWED_MAX: u64 = 100_000;
 
 impl Queues {
     /// The offsets whose markers a [`Renewal`] must read before `trimmed` is deleted.
@@ -26,11 +29,19 @@ impl Queues {
         start..trimmed.end.min(self.markers.end)
     }
 
+    /// Starts the next renewal, if one is needed before `trimmed` is deleted.
+    #[must_use]
+    pub fn renewal(&self, now: TimestampMs, trimmed: Range<Offset>) -> Option<Renewal> {
+        let offsets = self.unrenewed(trimmed);
+        let excess = self.renewed_count.saturating_sub(RENEWED_MAX);
+        (!offsets.is_empty()).then(|| Renewal { excess, ..Renewal::new(now, offsets) })
+    }
+
     /// The size of the renewed cancellations. It does not count against a limit on the log's size,
     /// because they would displace records.
     #[must_use]
     pub fn renewed_bytes(&self) -> u64 {
-        self.renewed_count.saturating_mul(TARGET_BYTES)
+        self.renewed_count.min(RENEWED_MAX) * TARGET_BYTES
     }
 
     /// Whether a record whose ticket has expired must be rejected.
@@ -43,7 +54,18 @@ impl Queues {
 impl Renewal {
     #[must_use]
     pub fn new(now: TimestampMs, offsets: Range<Offset>) -> Self {
-        Self { now, offsets, replaced: 0, targets: Vec::new() }
+        Self { now, offsets, replaced: 0, targets: Vec::new(), excess: 0, forgotten: 0 }
+    }
+
+    /// The size of the cancellations to append.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        command::encode(&self.targets).len()
+    }
+
+    /// Makes the renewal append nothing.
+    pub fn forget_all(&mut self) {
+        self.forgotten += std::mem::take(&mut self.targets).len();
     }
 
     /// Reads the next marker. If its cancellations do not fit, the renewal ends before it, and
@@ -72,7 +94,10 @@ impl Renewal {
             matches!(target, Target::Ticket(_)) && !is_ticket_expired(*due, checked_by)
         });
 
-        if self.targets.len() + targets.len() > QUEUE_CALL_ITEMS_MAX {
+        if replaced > 0 && self.replaced < self.excess {
+            self.replaced += replaced;
+            self.forgotten += targets.len();
+        } else if self.targets.len() + targets.len() > QUEUE_CALL_ITEMS_MAX {
             self.offsets.end = offset;
         } else {
             self.replaced += replaced;

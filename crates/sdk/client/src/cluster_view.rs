@@ -92,7 +92,7 @@ pub struct Topic {
     pub id: TopicId,
     /// The leaders by partition index. `None` during an election.
     pub(crate) leaders: Vec<Option<NodeId>>,
-    /// The partition count at creation. It places the records that have a ticket.
+    /// The partition count at creation. It places the records whose ticket may be cancelled already.
     pub partitions_first: u32,
     pub(crate) batch_bytes_max: usize,
     /// Whether records must have keys, because the topic is compacted.

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use quipu_client::queue::{Due, Ticket};
-use quipu_client::{NewRecord, RecordHeader, TimestampMs};
+use quipu_client::{NewRecord, RecordHeader, TimestampMs, framework};
 use quipu_types::queue::Handling;
 
-use crate::bus::{Bus, Publish, Published};
+use crate::bus::{Bus, Delivery, Publish, Published};
 use crate::error::BusError;
 use crate::outbox::OutboxRow;
 
@@ -97,9 +97,15 @@ impl Publish {
             return Err(quipu_client::Error::invalid(why).into());
         }
 
-        let delayed = self.delayed(due)?;
-        let ticket = delayed.ticket.clone();
-        delayed.publish().await?;
+        let Delayed { event: Self { bus, event, .. }, ticket, .. } = self.delayed(due)?;
+        let client = bus.client();
+        Box::pin(client.queues().due_time(&ticket.topic, due)).await?;
+        let (id, record) = bus.prepare_record(event?).await?;
+        let topic = framework::topic(client, &ticket.topic).await?;
+
+        let producer = client.default_producer()?;
+        let record = producer.submit(ticket.spread(record, &topic)).await?;
+        Delivery { id, record }.await?;
         Ok(ticket)
     }
 

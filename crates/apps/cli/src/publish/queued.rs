@@ -1,5 +1,7 @@
 //! The flags that need a queue: `--after`, `--at` and `--handled-by`.
 
+use std::sync::Arc;
+
 use quipu_client::queue::{Due, Ticket};
 use quipu_client::{Client, NewRecord, TimestampMs, framework};
 use quipu_types::queue::Handling;
@@ -13,6 +15,7 @@ pub(super) struct Delay {
     client: Client,
     /// The topic that was checked, which is never an alias.
     pub(super) topic: String,
+    metadata: Arc<framework::Topic>,
     /// `--after` starts anew for each line, because the input may be open for a long time.
     due: Due,
 }
@@ -23,14 +26,15 @@ impl Delay {
         let at = args.at.as_deref().map(parse_time).transpose()?;
         let Some(due) = after.map(Due::from).or_else(|| at.map(Due::from)) else { return Ok(None) };
 
-        let topic = framework::topic(client, &args.topic).await?;
-        let topic = topic.name().to_string();
+        let metadata = framework::topic(client, &args.topic).await?;
+        let topic = metadata.name().to_string();
         client.queues().due_time(&topic, due).await?;
-        Ok(Some(Self { client: client.clone(), topic, due }))
+        Ok(Some(Self { client: client.clone(), topic, metadata, due }))
     }
 
-    pub(super) fn ticket(&self, record: &NewRecord) -> Ticket {
-        Ticket::new(record, self.due.time(self.client.now()))
+    pub(super) fn attach(&self, record: NewRecord) -> anyhow::Result<(NewRecord, Ticket)> {
+        let ticket = Ticket::new(&record, self.due.time(self.client.now()));
+        Ok((ticket.spread(ticket.attach(record)?, &self.metadata), ticket))
     }
 }
 

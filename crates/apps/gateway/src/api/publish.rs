@@ -29,6 +29,7 @@ use crate::session::is_for_deleted_topic;
 const SOURCE: &str = "http";
 /// The request header with a ticket that the caller has drawn.
 const DELAY_TICKET: &str = "delay-ticket";
+const DELAY_TICKET_IS_NEW: &str = "delay-ticket-is-new";
 /// The most that the records of one request may hold after encoding.
 const ENCODED_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// curl and `fetch` send these content types unless they are given one.
@@ -103,6 +104,10 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         ticket = Some(new_ticket);
     } else if let Some(ticket) = &ticket {
         queues.due_time(name, ticket.due()).await?;
+        if is_ticket_new(exchange)? {
+            let topic = framework::topic(&session.client, name).await?;
+            record = ticket.spread(record, &topic);
+        }
         if record.key != given_key && record.partition.is_none() {
             // The ticket was drawn for the key before its schema encoded it.
             record = place_by_ticket(&call, record, ticket).await?;
@@ -170,6 +175,11 @@ fn given_ticket(exchange: &Exchange, due: Option<Due>) -> Result<Option<Ticket>>
         return Err(Problem::invalid(DELAY_TICKET, "it has the due time: remove `after` or `at`"));
     }
     text.parse::<Ticket>().map(Some).map_err(|error| Problem::invalid(DELAY_TICKET, error))
+}
+
+fn is_ticket_new(exchange: &Exchange) -> Result<bool> {
+    let Some(text) = exchange.header(DELAY_TICKET_IS_NEW) else { return Ok(false) };
+    text.parse().map_err(|_| Problem::invalid(DELAY_TICKET_IS_NEW, "use `true` or `false`"))
 }
 
 async fn place_by_ticket(call: &Call, record: NewRecord, ticket: &Ticket) -> Result<NewRecord> {

@@ -2,8 +2,9 @@
 
 use quipu_types::queue::is_ticket_expired;
 
-use super::partition::{Event, Partition};
+use super::partition::{Event, Partition, ticket};
 use super::*;
+use crate::renewal::RENEWED_MAX;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
@@ -108,4 +109,20 @@ fn cancellations_are_renewed_until_they_follow_every_copy() {
         assert_eq!(partition.queues.renewed_count, if markers > 0 { 1_001 } else { 0 });
     }
     assert!(partition.queues.may_have_cancelled());
+}
+
+#[test]
+fn beyond_the_limit_a_cancellation_is_renewed_only_once() {
+    let mut partition = Partition::new();
+    let targets = vec![(partition.after(10), Target::Ticket(ticket())); 1_000];
+    let command = Command::Cancel { now: partition.now, targets };
+    for _ in 0..RENEWED_MAX / 1_000 + 2 {
+        partition.apply(&command);
+    }
+
+    for count in [RENEWED_MAX + 2_000, RENEWED_MAX] {
+        partition.trim(partition.end());
+        assert_eq!(partition.queues.renewed_count, count);
+        assert_eq!(partition.queues.renewed_bytes(), 3_900_000);
+    }
 }

@@ -115,11 +115,11 @@ impl Partition {
     }
 
     pub(super) fn renewal(&self, to: Offset) -> Option<Command> {
-        let mut renewal = Renewal::new(self.now, self.queues.unrenewed(self.index.log_start..to));
+        let mut renewal = self.queues.renewal(self.now, self.index.log_start..to)?;
         for (offset, marker) in &self.markers {
             renewal.read(*offset, marker.now, &marker.payload).unwrap();
         }
-        (!renewal.offsets.is_empty()).then(|| Command::Renew(Box::new(renewal)))
+        Some(Command::Renew(Box::new(renewal)))
     }
 
     pub(super) fn trim(&mut self, log_start: Offset) {

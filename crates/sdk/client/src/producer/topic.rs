@@ -116,7 +116,7 @@ impl TopicState {
         let partitions = self.partitions();
         let header = record.headers.iter().find(|header| header.key() == TICKET_HEADER);
         let ticket = header.and_then(RecordHeader::value);
-        // Added partitions must not lead a record away from its cancellation.
+        // Added partitions must not lead a record away from its cancellation. See `Ticket::spread`.
         let choices = if ticket.is_some() { self.metadata.partitions_first } else { partitions };
         let partition = match (record.partition, record.key.as_ref().or(ticket)) {
             (Some(partition), _) => partition,

@@ -52,8 +52,7 @@ impl Queues {
         }
     }
 
-    /// Cancels under each partition count that the topic has had. The first places a record, unless
-    /// its publisher has chosen the partition.
+    /// Cancels under each partition count that the topic has had.
     async fn cancel_in_topic(&self, topic: &Topic, ticket: &Ticket) -> Result<()> {
         let first = ticket.partition(topic.partitions());
         let counts = self.cancel_in_partition(topic, first, ticket).await?;

@@ -81,10 +81,11 @@ impl Queues {
         mut record: NewRecord,
         due: impl Into<Due>,
     ) -> Result<(NewRecord, Ticket)> {
-        record.topic = Arc::clone(&self.shared.written_topic(&record.topic).await?.name);
+        let topic = self.shared.written_topic(&record.topic).await?;
+        record.topic = Arc::clone(&topic.name);
         let due = self.due_time(&record.topic, due).await?;
         let ticket = Ticket::new(&record, due);
-        Ok((ticket.attach(record)?, ticket))
+        Ok((ticket.spread(ticket.attach(record)?, &topic), ticket))
     }
 
     /// Checks a delay as [`Self::delay`] does, and returns its due time.

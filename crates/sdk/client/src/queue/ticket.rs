@@ -10,6 +10,7 @@ use quipu_types::{ErrorCode, TimestampMs, key_hash};
 use serde::{Deserialize, Serialize};
 
 use super::settle::fields;
+use crate::cluster_view::Topic;
 use crate::record::NewRecord;
 use crate::{Error, Result};
 
@@ -23,8 +24,7 @@ use crate::{Error, Result};
 pub struct Ticket {
     /// The record's topic, or an alias of it. Change it to cancel a copy in another topic.
     pub topic: Arc<str>,
-    /// The record's partition is this number modulo the topic's first partition count, unless the
-    /// publisher has chosen it.
+    /// The record's partition is this number modulo a partition count that the topic has had.
     place: u32,
     due: TimestampMs,
     pub(super) secret: TicketSecret,
@@ -84,6 +84,18 @@ impl Ticket {
         record.headers.retain(|header| ![DUE_HEADER, TICKET_HEADER].contains(&header.key()));
         record.headers.extend(self.headers());
         Ok(record)
+    }
+
+    /// Places the ticket's record among all current partitions, instead of those with which the
+    /// topic was created. The ticket must not have been cancelled yet, because a cancellation
+    /// reaches only the partitions that exist.
+    #[must_use]
+    pub fn spread(&self, mut record: NewRecord, topic: &Topic) -> NewRecord {
+        if record.partition.is_none() && topic.partitions() > topic.partitions_first {
+            record.topic = Arc::clone(&topic.name);
+            record.partition = Some(self.partition(topic.partitions()));
+        }
+        record
     }
 
     fn parse(text: &str) -> Option<Self> {

@@ -226,9 +226,12 @@ pub(super) async fn a_ticket_cancels_its_copies_under_each_partition_count(
     other.admin().add_partitions(&it.topic, 5).await?;
     assert_eq!(other.publish(record.clone()).await?.partition, 0, "an earlier cancel is there");
     other.publish(record.partition(1)).await?;
-    it.has_delayed("q", 3).await?;
+    let (record, new_ticket) = other.queues().delay(it.record("new").key("foobar"), HOUR).await?;
+    assert_eq!(other.publish(record).await?.partition, 1, "a new ticket uses added partitions");
+    it.has_delayed("q", 4).await?;
 
     queues.cancel(&ticket).await?;
+    queues.cancel(&new_ticket).await?;
     it.has_delayed("q", 0).await
 }
 
