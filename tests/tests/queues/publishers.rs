@@ -337,8 +337,9 @@ impl Site {
         self.client.publish(trigger.key("k").header("ce_type", "A")).await?;
 
         let rules = Rules::parse(&format!("[{{when: A, then: [{{emit: B, topic: {target}}}]}}]"))?;
-        let orchestrator = Orchestrator::new(&Bus::new(self.client.clone()), "rules", rules);
-        let running = orchestrator.service().topics(["triggers"]).start_at(Start::Earliest).start();
+        let bus = Bus::new(self.client.clone());
+        let orchestrator = Orchestrator::new(&bus, "rules", &["triggers".to_owned()], rules)?;
+        let running = orchestrator.service(Start::Earliest).start();
         self.receive(&target).await?;
         running.stop().await?;
         Ok(())
