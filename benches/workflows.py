@@ -2,7 +2,7 @@
 """Measures streams, aggregates and flows on three nodes with default settings.
 
     cargo xtask setup --release && cargo build --release && cargo build --release -p quipu-benches --bin workflow_pace
-    python3 benches/workflows.py --baseline OLDER_QUIPU [append] [steps] [load] [publish]
+    python3 benches/workflows.py --baseline OLDER_QUIPU [append] [steps] [separate] [load] [publish]
 
 Each figure is the median of the rounds, followed by the lowest and the highest.
 """
@@ -25,12 +25,22 @@ def append(args):
         compare(args, contenders, [tuple(contenders)])
 
 
+def measure_steps(args, prefix: str, workers: str):
+    with cluster_of(args.quipu) as cluster:
+        rates = [measure(args, cluster, f"{prefix}steps", args.instances) for _ in range(args.rounds)]
+        report(f"steps/s with {args.instances:,} instances, {workers}", rates)
+        times = [measure(args, cluster, f"{prefix}step", args.samples) for _ in range(args.rounds)]
+        report(f"time per step (ms), {workers}", times, 2)
+
+
 def steps(args):
     """A flow of five empty actions: all instances concurrently, and then one at a time."""
-    with cluster_of(args.quipu) as cluster:
-        rates = [measure(args, cluster, "steps", args.instances) for _ in range(args.rounds)]
-        report(f"steps/s with {args.instances:,} instances", rates)
-        report("time per step (ms)", [measure(args, cluster, "step", args.samples) for _ in range(args.rounds)], 2)
+    measure_steps(args, "", "one worker")
+
+
+def separate(args):
+    """As `steps`, but an instance changes its worker at every step."""
+    measure_steps(args, "separate-", "a worker per action")
 
 
 def load(args):
@@ -44,4 +54,4 @@ def load(args):
 
 if __name__ == "__main__":
     sizes = {"records": 50_000, "instances": 10_000, "streams": 1_000_000, "samples": 100}
-    main(__doc__, "workflow_pace", (append, steps, load, publish), sizes)
+    main(__doc__, "workflow_pace", (append, steps, separate, load, publish), sizes)

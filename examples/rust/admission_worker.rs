@@ -22,7 +22,8 @@ async fn check_beds(task: Task<Admission>) -> Result<String, Nack> {
 async fn assign_bed(task: Task<Admission>) -> Result<(), Nack> {
     let bed: String = task.output("check-bed-availability")?;
     if task.input.ward_id == "closed" {
-        return Err(Nack::dead_letter(format!("{bed} is out of service")));
+        // An error may follow an effect, so after its last attempt this step is undone too.
+        return Err(format!("the ward does not confirm {bed}").into());
     }
     call(task).await
 }

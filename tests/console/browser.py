@@ -45,6 +45,7 @@ DIALOGS = {
     "delete-queue": "/queues/inspections a[href*=delete]",
     "redrive": "/dead-letters a[href*='redrive?cause']",
     "skip": "/flows/patient-admission/instance?key=4712 a[href*=skip]",
+    "retry-all": "/flows/patient-admission?state=COMPENSATION_FAILED a[href*=retry]",
     "register": "/schemas a[href*=register-schema]",
 }
 DOCUMENTED = {"overview": "console", "panel": "console-records", "trace": "console-trace", "map": "console-map"}

@@ -4,6 +4,7 @@ mod builds;
 mod canary;
 mod demo;
 mod doctor;
+mod flows;
 mod groups;
 mod health;
 mod json;

@@ -122,6 +122,8 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         a_replay_copies_the_previewed_records
         a_stream_is_the_same_in_the_command_and_in_the_timeline
         a_saga_opens_at_its_failed_step
+        paused_instances_are_counted_and_repaired_as_previewed
+        a_claimed_user_is_never_shown_as_the_author
     }
     plain.cluster.end();
     Ok(())

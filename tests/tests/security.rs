@@ -33,6 +33,7 @@ use bytes::Bytes;
 use quipu_client::{AccessChange, Client, NewRecord, NewToken, NewTopic, Role, Security, User};
 
 pub(crate) use self::access::commands::quipu;
+pub(crate) use self::access::kafka::log_in as log_in_to_kafka;
 pub(crate) use self::audit::recording::recorded;
 use self::connection::Connection;
 use self::secured::Secured;

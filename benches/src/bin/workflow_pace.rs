@@ -1,6 +1,7 @@
 //! The client of `benches/workflows.py`: `workflow_pace MODE COUNT`.
 //!
-//! `step` and `load` print the mean time in milliseconds, and the other modes a rate per second.
+//! `step`, `separate-step` and `load` print the mean time in milliseconds, and the other modes a
+//! rate per second.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::stream::Expected;
 use quipu_client::{NewRecord, NewTopic};
 use quipu_events::{Aggregate, Bus, Event, Fold, Nack, State, add_envelope};
-use quipu_workflow::{Flow, FlowState, Task};
+use quipu_workflow::{Flow, FlowState, Running, Task};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -39,7 +40,7 @@ impl Aggregate for Counter {
 #[tokio::main]
 async fn main() -> Result<()> {
     let [_, mode, count] = &Vec::from_iter(std::env::args())[..] else {
-        bail!("usage: workflow_pace append|produce|aggregates|load|steps|step COUNT");
+        bail!("usage: workflow_pace append|produce|aggregates|load|[separate-]step[s] COUNT");
     };
     let (bus, count) = (Bus::from_env("bench").await?, count.parse()?);
     let counters = bus.aggregates::<Counter>();
@@ -59,8 +60,10 @@ async fn main() -> Result<()> {
             load(0).await?;
             1e3 / rate(count, 1, load).await?
         }
-        "steps" => steps(&bus, 1, count).await?,
-        "step" => 1e3 / steps(&bus, count, 1).await?,
+        "steps" => steps(&bus, Workers::One, 1, count).await?,
+        "step" => 1e3 / steps(&bus, Workers::One, count, 1).await?,
+        "separate-steps" => steps(&bus, Workers::PerAction, 1, count).await?,
+        "separate-step" => 1e3 / steps(&bus, Workers::PerAction, count, 1).await?,
         _ => bail!("unknown mode {mode:?}"),
     };
     Ok(writeln!(std::io::stdout(), "{figure}")?)
@@ -91,17 +94,46 @@ async fn write(bus: &Bus, topic: NewTopic, name: &str, count: u32) -> Result<f64
     rate(count, CONCURRENCY, &publish).await
 }
 
-/// Steps per second, from the first start to the last action. Each wave waits for the previous one.
-async fn steps(bus: &Bus, waves: u32, instances: u32) -> Result<f64> {
-    async fn work(_: Task<u32>, State(done): State<Arc<Semaphore>>) -> Result<(), Nack> {
-        done.add_permits(1);
-        Ok(())
-    }
-    let (flow, done) = (Flow::new(bus, "bench"), Arc::new(Semaphore::new(0)));
-    let steps: String = (0..STEPS).map(|it| format!("- {{id: s{it}, action: work}}\n")).collect();
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Workers {
+    /// All steps have one action, whose worker shares the starter's client.
+    One,
+    /// Each step has its own action, and a worker that shares no client or cache with another.
+    PerAction,
+}
+
+async fn work(_: Task<u32>, State(done): State<Arc<Semaphore>>) -> Result<(), Nack> {
+    done.add_permits(1);
+    Ok(())
+}
+
+/// Applies the flow, and starts its workers.
+async fn deploy(flow: &Flow, workers: Workers, done: &Arc<Semaphore>) -> Result<Vec<Running>> {
+    let action = |step: u32| format!("work{}", if workers == Workers::One { 0 } else { step });
+    let steps: String =
+        (0..STEPS).map(|it| format!("- {{id: s{it}, action: {}}}\n", action(it))).collect();
     flow.apply(&format!("flow: bench\nsteps:\n{steps}")).await?;
-    let worker = flow.worker().state(Arc::clone(&done)).concurrency(CONCURRENCY);
-    let running = worker.action("work", work).start();
+
+    let start = |flow: &Flow, step: u32| {
+        let worker = flow.worker().state(Arc::clone(done)).concurrency(CONCURRENCY);
+        worker.action(&action(step), work).start()
+    };
+    if workers == Workers::One {
+        return Ok(vec![start(flow, 0)]);
+    }
+    let mut running = Vec::new();
+    for step in 0..STEPS {
+        let bus = Bus::from_env("bench").await?;
+        running.push(start(&Flow::new(&bus, "bench"), step));
+    }
+    Ok(running)
+}
+
+/// Steps per second, from the first start to the last action. Each wave waits for the previous one.
+async fn steps(bus: &Bus, workers: Workers, waves: u32, instances: u32) -> Result<f64> {
+    let flow = Flow::new(bus, "bench");
+    let done = Arc::new(Semaphore::new(0));
+    let running = Box::pin(deploy(&flow, workers, &done)).await?;
     let key = |number: u32| format!("{}-{number}", std::process::id());
     let run = async |first: u32, count: u32| {
         let start = async |it: u32| Ok(flow.start(&it).key(key(first + it)).await.map(drop)?);
@@ -119,7 +151,9 @@ async fn steps(bus: &Bus, waves: u32, instances: u32) -> Result<f64> {
         Ok(())
     };
     rate(waves * instances, CONCURRENCY, verify).await?;
-    running.stop().await?;
+    for worker in running {
+        worker.stop().await?;
+    }
     ensure!(done.available_permits() == 0, "some actions ran twice, so the rate is too high");
     Ok(waves_per_second * f64::from(instances * STEPS))
 }

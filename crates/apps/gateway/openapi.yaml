@@ -416,8 +416,7 @@ paths:
       operationId: startInstance
       summary: Start an instance
       description: >-
-        The same key returns the same id, or 409 if the input differs. Needs `subscribe` on `flow.NAME.*`,
-        and `publish` on `flow.NAME.events`.
+        The same key returns the same id, or 409 if the input differs. Needs `request` on `flow.NAME.events/start`.
       parameters:
         - $ref: "#/components/parameters/flow"
         - $ref: "#/components/parameters/idempotencyKey"
@@ -426,24 +425,77 @@ paths:
       responses:
         "200":
           description: The instance exists.
-          content: { application/json: { schema: { type: object, required: [id, key], properties: { id: { type: string }, key: { type: string } } } } }
+          content: { application/json: { schema: { $ref: "#/components/schemas/Sent" } } }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
     get:
       operationId: listInstances
-      summary: List instances, the most recently changed first
+      summary: List instances, the most recently started first
       description: >-
-        Needs `subscribe` on `flow.NAME.*`.
+        Needs `subscribe` on `flow.NAME.events`.
       parameters:
         - $ref: "#/components/parameters/flow"
-        - { name: since, in: query, schema: { type: string }, description: "A time (`@2026-01-01T00:00Z`) or an age (`@-1h`)." }
-        - { name: unfinished, in: query, schema: { type: boolean, default: false } }
-        - { name: state, in: query, schema: { $ref: "#/components/schemas/FlowState" } }
+        - $ref: "#/components/parameters/state"
+        - $ref: "#/components/parameters/step"
+        - $ref: "#/components/parameters/prefix"
+        - $ref: "#/components/parameters/tenant"
+        - $ref: "#/components/parameters/older"
+        - $ref: "#/components/parameters/unfinished"
+        - $ref: "#/components/parameters/overdue"
+        - $ref: "#/components/parameters/cursor"
         - $ref: "#/components/parameters/limit"
       responses:
         "200":
-          description: Up to `limit` instances.
-          content: { application/json: { schema: { type: object, required: [instances, is_truncated], properties: { instances: { type: array, items: { $ref: "#/components/schemas/Instance" } }, is_truncated: { type: boolean } } } } }
+          description: Exactly `limit` instances, unless the list ends.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Listing" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/counts:
+    get:
+      operationId: countInstances
+      summary: Count instances
+      description: >-
+        Needs `subscribe` on `flow.NAME.events`.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/state"
+        - $ref: "#/components/parameters/step"
+        - $ref: "#/components/parameters/prefix"
+        - $ref: "#/components/parameters/tenant"
+        - $ref: "#/components/parameters/older"
+        - $ref: "#/components/parameters/unfinished"
+        - $ref: "#/components/parameters/overdue"
+      responses:
+        "200":
+          description: The numbers of the instances that match.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Counts" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/bulk/{verb}:
+    post:
+      operationId: sendVerbToAll
+      summary: Send a verb to one page of the unfinished instances that match
+      description: >-
+        At least one filter is required. Needs the permissions of a list and of the verb.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/verb"
+        - $ref: "#/components/parameters/state"
+        - $ref: "#/components/parameters/step"
+        - $ref: "#/components/parameters/prefix"
+        - $ref: "#/components/parameters/tenant"
+        - $ref: "#/components/parameters/older"
+        - $ref: "#/components/parameters/unfinished"
+        - $ref: "#/components/parameters/overdue"
+        - $ref: "#/components/parameters/cursor"
+        - $ref: "#/components/parameters/limit"
+        - $ref: "#/components/parameters/idempotencyKey"
+      requestBody:
+        content: { application/json: { schema: { $ref: "#/components/schemas/VerbArguments" } } }
+      responses:
+        "200":
+          description: The result for each instance. Check `failed`.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Bulk" } } }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
   /v1/flows/{flow}/instances/{key}:
@@ -461,29 +513,46 @@ paths:
           content: { application/json: { schema: { $ref: "#/components/schemas/Instance" } } }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
+  /v1/flows/{flow}/instances/{key}/status:
+    get:
+      operationId: getStatus
+      summary: Read the state of an instance, or wait for its end
+      description: >-
+        Needs `subscribe` on `flow.NAME.events`, or to be the starter of the instance.
+      parameters:
+        - $ref: "#/components/parameters/flow"
+        - $ref: "#/components/parameters/instance"
+        - { name: wait, in: query, schema: { $ref: "#/components/schemas/Wait" } }
+      responses:
+        "200":
+          description: The status once `is_active` is false, or after `wait`.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Status" } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
   /v1/flows/{flow}/instances/{key}/{verb}:
     post:
       operationId: sendVerb
       summary: Send a signal or an operator's command
       description: >-
-        The status is 409 if the instance's state does not allow it. Needs the permissions of a start.
+        The status is 409 if the instance's state does not allow it. Needs `request` on `flow.NAME.events/VERB`,
+        or for a signal on `flow.NAME.events/signal.SIGNAL`.
       parameters:
         - $ref: "#/components/parameters/flow"
         - $ref: "#/components/parameters/instance"
-        - { name: verb, in: path, required: true, schema: { enum: [signal, cancel, retry, skip, terminate] } }
+        - $ref: "#/components/parameters/verb"
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
         content: { application/json: { schema: { $ref: "#/components/schemas/VerbArguments" } } }
       responses:
         "200":
-          description: The state afterwards.
-          content: { application/json: { schema: { type: object, required: [state], properties: { state: { $ref: "#/components/schemas/FlowState" } } } } }
+          description: The request is stored.
+          content: { application/json: { schema: { $ref: "#/components/schemas/Sent" } } }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
   /v1/flows/{flow}/wait:
     post:
       operationId: waitForTasks
-      summary: Wait until a task or a timer is ready
+      summary: Wait until a task, a request or a timer is ready
       description: >-
         It locks nothing. Needs the permissions of `tasks`.
       parameters:
@@ -500,9 +569,9 @@ paths:
   /v1/flows/{flow}/tasks:
     post:
       operationId: receiveTasks
-      summary: Run the due timers, and lock and return tasks
+      summary: Answer requests, run the due timers, and lock and return tasks
       description: >-
-        Needs the permissions of a start, and `join` on `flow.NAME.*`.
+        Needs `subscribe` and `join` on `flow.NAME.*`, and `publish` on `flow.NAME.events`.
       parameters:
         - $ref: "#/components/parameters/flow"
       requestBody:
@@ -539,6 +608,15 @@ components:
     stream: { name: stream, in: path, required: true, schema: { type: string, minLength: 1, maxLength: 200 }, example: P-1 }
     flow: { name: flow, in: path, required: true, schema: { type: string, minLength: 1 }, example: trip }
     instance: { name: key, in: path, required: true, schema: { type: string, minLength: 1, maxLength: 200 }, example: T-1 }
+    verb: { name: verb, in: path, required: true, schema: { enum: [signal, cancel, retry, skip, undo, terminate] } }
+    state: { name: state, in: query, schema: { $ref: "#/components/schemas/FlowState" } }
+    step: { name: step, in: query, schema: { type: string, minLength: 1 }, description: The id of a current step. }
+    prefix: { name: prefix, in: query, schema: { type: string, minLength: 1 }, description: The start of the key. }
+    tenant: { name: tenant, in: query, schema: { type: string, minLength: 1 } }
+    older: { name: older, in: query, schema: { type: string }, example: 1h, description: The minimum time since the start. }
+    unfinished: { name: unfinished, in: query, schema: { type: boolean, default: false } }
+    overdue: { name: overdue, in: query, schema: { type: boolean, default: false }, description: Only instances whose next event is more than 5 minutes late. }
+    cursor: { name: cursor, in: query, schema: { type: string }, description: The `cursor` of the previous page. Keep the other parameters. }
     idempotencyKey: { name: Idempotency-Key, in: header, schema: { type: string, minLength: 1, maxLength: 200 }, description: A repeated request has no second effect. Only stores and flows accept it. }
     create: { name: create, in: query, schema: { type: boolean, default: false }, description: "Whether a missing topic is created, which needs `create` on it." }
     from:
@@ -607,7 +685,49 @@ components:
         input: { default: {}, description: Up to 64 KiB. }
         key: { type: string, description: "By default the `Idempotency-Key`, or else a new UUID." }
         tenant: { type: string }
-    FlowState: { enum: [RUNNING, COMPLETED, COMPENSATING, COMPENSATED, COMPENSATION_FAILED, FAILED, TERMINATED] }
+    FlowState: { enum: [PENDING, RUNNING, STOPPING, PAUSED, COMPLETED, COMPENSATING, COMPENSATED, COMPENSATION_FAILED, FAILED, TERMINATED, REJECTED] }
+    Sent:
+      type: object
+      required: [id, state, is_duplicate]
+      properties:
+        id: { type: string }
+        key: { type: string, description: Of a start. }
+        state: { oneOf: [{ $ref: "#/components/schemas/FlowState" }, { type: "null" }], description: "The state afterwards, or null if a worker will answer the request." }
+        is_duplicate: { type: boolean }
+    Status:
+      type: object
+      required: [id, key, state, version, revision, is_overdue, is_active]
+      properties:
+        id: { type: string }
+        key: { type: string }
+        state: { $ref: "#/components/schemas/FlowState" }
+        version: { type: integer }
+        step: { type: [string, "null"] }
+        revision: { type: integer, format: int64 }
+        due: { type: [integer, "null"], format: int64, description: "When its next event is due, in milliseconds since 1970." }
+        is_overdue: { type: boolean }
+        is_active: { type: boolean, description: "False if it has ended, or waits for an operator." }
+    Listing:
+      type: object
+      required: [instances, cursor]
+      properties:
+        instances: { type: array, items: { $ref: "#/components/schemas/Instance" } }
+        cursor: { type: [string, "null"], description: It is null on the last page. }
+    Counts:
+      type: object
+      required: [total, overdue, groups]
+      properties:
+        total: { type: integer }
+        overdue: { type: integer }
+        groups: { type: array, items: { type: object, required: [state, version, count] }, description: "The numbers by state, step and version." }
+    Bulk:
+      type: object
+      required: [sent, skipped, failed, cursor]
+      properties:
+        sent: { type: array, items: { $ref: "#/components/schemas/Sent" } }
+        skipped: { type: integer, description: The number of instances that no longer matched. }
+        failed: { type: array, items: { type: object, required: [id, error] } }
+        cursor: { type: [string, "null"], description: It is null on the last page. }
     Instance:
       type: object
       description: It has all fields of `quipu flow get -o json`, or in a list those of `quipu flow list -o json`.
@@ -624,6 +744,7 @@ components:
         name: { type: string, description: Of a signal. }
         data: { description: Of a signal. }
         reason: { type: string, description: For `cancel` and `terminate`. }
+        output: { description: "For `skip`: the output of the paused step. Without it, a `continue` step counts as having had no effect." }
     Poll:
       type: object
       required: [actions]
@@ -634,18 +755,20 @@ components:
         wait: { $ref: "#/components/schemas/Wait" }
     Task:
       type: object
-      required: [id, instance, step, action, attempt, timeout_ms, effect_key, input, outputs, receipt, lock_ms]
+      required: [id, revision, instance, step, action, attempt, timeout_ms, effect_key, input, outputs, receipt, lock_ms]
       properties:
         id: { type: string }
+        revision: { type: integer, format: int64, description: Of the task in the history of its instance. }
         instance: { type: string }
         tenant: { type: [string, "null"] }
         correlation_id: { type: string }
         step: { type: string }
         action: { type: string }
         attempt: { type: integer, description: Counts from 1. }
-        timeout_ms: { type: integer, description: "After this time, the caller reports `unknown`." }
+        timeout_ms: { type: integer, description: "After this time, the caller reports `failed`." }
         effect_key: { type: string, description: The same in each attempt. }
         input: {}
+        item: { type: [object, "null"], description: "In a step with `for_each`: the `index` and the `value` of the item." }
         outputs: { type: object, description: "Those of the earlier steps, by their ids." }
         signal_steps: { type: array, items: { type: string }, description: The steps whose output is the data of a signal. }
         undo: { type: [object, "null"], description: "For a compensation: the `effect_key` and the `output` of its step." }
@@ -657,11 +780,11 @@ components:
       additionalProperties: false
       properties:
         receipt: { type: string }
-        result: { enum: [succeeded, failed, unknown, renew, defer] }
-        output: { description: "For `succeeded`, up to 64 KiB." }
-        error: { type: string, description: Required for `failed` and `unknown`. }
+        result: { enum: [succeeded, failed, unknown, rejected, renew, defer], description: "Only `rejected` and `defer` mean that the action had no effect. `unknown` is another name for `failed`." }
+        output: { description: "For `succeeded`, up to 64 KiB. One that cannot be stored counts as a final `failed`." }
+        error: { type: string, description: Required for `failed` and `rejected`. }
         is_final: { type: boolean, description: "For `failed`: the step gets no further attempt." }
-        pause: { type: string, description: "For `defer`, by default `1s`." }
+        pause: { type: string, description: "For `defer`, by default `1s`. For `failed`, it replaces the pause before the next attempt." }
     QueueSettings:
       type: object
       additionalProperties: false

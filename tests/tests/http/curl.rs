@@ -27,13 +27,13 @@ impl Curl {
         Self { url, arguments: Vec::new() }
     }
 
-    pub(super) fn with(&self, flag: &str, value: impl ToString) -> Self {
+    pub(crate) fn with(&self, flag: &str, value: impl ToString) -> Self {
         let mut curl = self.clone();
         curl.arguments.extend([flag.to_owned(), value.to_string()]);
         curl
     }
 
-    pub(super) fn bearer(&self, token: &str) -> Self {
+    pub(crate) fn bearer(&self, token: &str) -> Self {
         self.with("-H", format!("Authorization: Bearer {token}"))
     }
 
@@ -45,7 +45,7 @@ impl Curl {
         command.spawn().context("start curl")
     }
 
-    pub(super) async fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
+    pub(crate) async fn send(&self, method: &str, path: &str, body: &str) -> Result<Response> {
         let mut curl = self.with("-X", method);
         if matches!(method, "POST" | "PUT") || !body.is_empty() {
             curl = curl.with("--data-binary", "@-");
@@ -78,7 +78,7 @@ impl Response {
         Ok(self)
     }
 
-    pub(super) fn json(self, status: u16) -> Result<Value> {
+    pub(crate) fn json(self, status: u16) -> Result<Value> {
         ensure!(self.status == status, "no {status}: {self}");
         Ok(serde_json::from_str(&self.body)?)
     }

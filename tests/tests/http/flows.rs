@@ -1,7 +1,7 @@
 //! Stores and flows, in the command line and in the console.
 
 use anyhow::{Result, ensure};
-use quipu_client::Start;
+use quipu_client::{NewRecord, NewTopic, Start};
 use quipu_events::{AnyEvent, Bus, Nack, Service};
 use quipu_testkit::{read_all, until};
 use quipu_workflow::{Flow, FlowState, Task};
@@ -72,16 +72,88 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
         flow signal admission/good signed => 0
         flow start admission 1 --key good --wait 1m => 0 COMPLETED";
     check(&operator, lines).await?;
-    // Both limit the time for which they read.
+    // Both limit the time for which they count.
     until("the failed compensation", WAIT, async || {
-        check(&operator, "doctor --interval 10ms => 1 failed compensation in instance stuck")
+        check(&operator, "doctor --interval 10ms => 1 failed compensation in 1 instance: stuck")
             .await?;
-        plain.at(1).get("/flows/admission").await?.is(200, "Changed stuck compensation failed")
+        plain.at(1).get("/flows/admission").await?.is(200, "stuck compensation failed")
     })
     .await?;
     let skip = preview(plain, "/flows/admission/send", "key=stuck&verb=skip", "check-bed").await?;
     skip.confirm("", 200, "The state is now compensated").await?;
     skip.confirm("", 409, "changed since the preview").await.map(drop)
+}
+
+pub(super) async fn paused_instances_are_counted_and_repaired_as_previewed(
+    plain: &Plain,
+) -> Result<()> {
+    let flow = Flow::new(&Bus::new(plain.client.clone()), "dues");
+    Box::pin(flow.apply("{flow: dues, steps: [{id: bill, action: bill, on_failure: pause}]}"))
+        .await?;
+    let fail = async |_: Task<u32>| Err::<(), _>(Nack::dead_letter("the card has expired"));
+    let _running = flow.worker().action("bill", fail).start();
+    pause(&flow, &["a1", "a2", "b1"]).await?;
+
+    let list = until("the counts", WAIT, async || {
+        let page = plain.at(1).get("/flows/dues?state=paused&prefix=a").await?;
+        page.is(200, "is paused in 3 instances")?.is(200, "unfinished 2 overdue 0 paused 2")
+    })
+    .await?;
+    ensure!(list.body.contains("key=a2") && !list.body.contains("key=b1"), "{list}");
+    for bad in ["?state=asleep", "?older=soon", "?cursor=x", "/send-all?verb=skip"] {
+        plain.at(1).get(&format!("/flows/dues{bad}")).await?.is(400, "")?;
+    }
+
+    // After the preview, `a1` stops matching, and `a3` starts to match.
+    let fields = "state=paused&prefix=a&verb=terminate";
+    let bulk = preview(plain, "/flows/dues/send-all", fields, "Terminate: 2 instances").await?;
+    let fields = "key=a1&state=paused&verb=skip&output=[7]";
+    let skip = preview(plain, "/flows/dues/send", fields, "Output [7]").await?;
+    skip.confirm("", 200, "The state is now completed").await?;
+    pause(&flow, &["a3"]).await?;
+    bulk.confirm("", 200, "Sent to 1 instance. 1 instance no longer matched.").await?;
+    for (key, state) in
+        [("a2", FlowState::Terminated), ("a3", FlowState::Paused), ("b1", FlowState::Paused)]
+    {
+        ensure!(flow.status(key).await?.state == state, "{key}");
+    }
+
+    let page = plain.at(2).get("/flows/dues/instance?key=a1").await?;
+    page.is(200, "counted as done")?.is(200, "Output [7]")?.is(200, "skip anonymous accepted")?;
+    Ok(())
+}
+
+async fn pause(flow: &Flow, keys: &[&str]) -> Result<()> {
+    for key in keys {
+        flow.start(&1).key(*key).await?;
+        ensure!(Box::pin(flow.finished(key)).await?.state == FlowState::Paused);
+    }
+    Ok(())
+}
+
+pub(super) async fn a_claimed_user_is_never_shown_as_the_author(plain: &Plain) -> Result<()> {
+    let admin = plain.client.admin();
+    admin.create_topic(NewTopic::store("signed").partitions(1)).await?;
+    admin.create_topic(NewTopic::new("unsigned").partitions(1)).await?;
+    let forged = NewRecord::new("unsigned", "{}").header("quipu-author", "admin");
+    for record in [NewRecord::new("signed", "{}"), forged] {
+        let record = quipu_events::add_envelope(record.key("a"), "Paid", "Paid")?;
+        plain.client.publish(record.header("ce_authid", "admin")).await?;
+    }
+
+    for (path, has_author) in [
+        ("/stores/signed/stream?key=a", true),
+        ("/record?at=signed/0@0", true),
+        ("/record?at=unsigned/0@0", false),
+    ] {
+        let claim = async || plain.at(1).get(path).await?.is(200, "claims to be admin");
+        let text = until(path, WAIT, claim).await?.text().to_lowercase();
+        ensure!(
+            text.contains("by anonymous") == has_author && !text.contains("by admin"),
+            "{text}"
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn a_stream_is_the_same_in_the_command_and_in_the_timeline(

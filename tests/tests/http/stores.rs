@@ -58,13 +58,21 @@ pub(super) async fn any_node_stores_the_result_of_a_task_once(plain: &Plain) -> 
     let poll = r#"{"actions":["book"],"wait":"30s"}"#;
     let task = &plain.at(3).post("/v1/flows/trip/tasks", poll).await?.json(200)?["tasks"][0];
     ensure!(task["input"] == 7, "{task}");
-    for (node, result, status) in
-        [(1, "renew", 204), (2, "succeeded", 204), (1, "succeeded", 204), (3, "renew", 409)]
-    {
+    let status_path = "/v1/flows/trip/instances/T%2F1/status";
+    plain.at(2).get(&format!("{status_path}?wait=50ms")).await?.is(200, r#""is_active":true"#)?;
+    for (node, result, status) in [
+        (3, "failed", 400),
+        (1, "renew", 204),
+        (2, "succeeded", 204),
+        (1, "succeeded", 204),
+        (3, "renew", 409),
+    ] {
         let body = json!({ "receipt": task["receipt"], "result": result }).to_string();
         plain.at(node).post("/v1/flows/trip/results", &body).await?.is(status, "")?;
     }
     let instance = plain.at(1).get("/v1/flows/trip/instances/T%2F1").await?.json(200)?;
     ensure!(instance["state"] == "COMPLETED", "{instance}");
+    plain.at(2).get(&format!("{status_path}?wait=30s")).await?.is(200, r#""is_active":false"#)?;
+    plain.at(3).get("/v1/flows/trip/instances?cursor=guess").await?.is(400, "INVALID_LISTING")?;
     plain.at(1).post("/v1/flows/trip/instances/T%2F1/cancel", "").await?.json(409).map(drop)
 }

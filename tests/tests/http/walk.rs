@@ -62,7 +62,9 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
         let own = match route.rsplit('/').next() {
             Some("alter") => "key=retention-time&value=5h".to_owned(),
             Some("publish") => format!("key={hostile}&value=1"),
-            Some("stream" | "instance" | "send") => format!("key={hostile}&verb=cancel"),
+            Some("stream" | "instance" | "send" | "send-all") => {
+                format!("key={hostile}&verb=cancel")
+            }
             Some("search") => "q=.".to_owned(),
             _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value&topic={topic}"),
         };
@@ -123,6 +125,24 @@ pub(super) async fn every_route_checks_host_and_origin_and_follows_the_settings(
     Ok(())
 }
 
+/// The flow `north` has no worker, so a request stays open.
+async fn an_operator_sends_only_its_own_verbs(site: &Site) -> Result<()> {
+    let rules = ["subscribe:flow.north.*", "request:flow.north.events/cancel"];
+    site.set_rules("oncall", &rules, &[]).await?;
+    let oncall = at(site, 1).bearer(&site.token("oncall").await?);
+    let (path, key) = ("/flows/north/send", encoded(HOSTILE));
+    for (verb, status, text) in [("terminate", 403, "DENIED"), ("cancel", 200, "request is stored")]
+    {
+        let preview = oncall.post(path, &format!("key={key}&verb={verb}&step=preview")).await?;
+        oncall.post(path, &preview.form(path)).await?.is(status, text)?;
+    }
+
+    let page = oncall.get(&format!("/flows/north/instance?key={key}")).await?;
+    let needs = |verb: &str| page.body.contains(&format!("request:flow.north.events/{verb}"));
+    ensure!(needs("terminate") && !needs("cancel"), "{page}");
+    page.is(200, "oncall waits for a worker").map(drop)
+}
+
 pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) -> Result<()> {
     tokio::try_join!(fill(&site.client, "north"), fill(&site.client, "south"))?;
     let rules = ["publish:north.*", "subscribe:north.*", "join:north.*", "join:quipu.dlq"];
@@ -148,6 +168,7 @@ pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) 
     tenant.get("/record?at=north.fees/0@0").await?.is(200, "north.sms dead letter")?;
     tenant.get("/trace?id=north-secret").await?.is(200, "newest at north.fees/0@1")?;
     viewer.get("/trace?id=C-1").await?.is(200, "You may not search events")?;
+    Box::pin(an_operator_sends_only_its_own_verbs(site)).await?;
     quipu(site, "user set newcomer").await?;
     user("newcomer").await?.get("/").await?.is(200, "You have no roles")?;
     viewer.get("/topics/south.fees").await?.is(200, "subscribe:south.fees")?;

@@ -60,7 +60,7 @@ const WAYS: [(Way, Option<&str>); 12] = [
 ];
 
 /// The other routes with a body. Their callers choose no due time, and no header of a record.
-const OTHER_ROUTES: [&str; 11] = [
+const OTHER_ROUTES: [&str; 12] = [
     "/v1/groups/{group}/receive",
     "/v1/groups/{group}/acks",
     "/v1/topics/{topic}/queues/{queue}",
@@ -68,6 +68,7 @@ const OTHER_ROUTES: [&str; 11] = [
     "/v1/topics/{topic}/queues/{queue}/receive",
     "/v1/flows/{flow}",
     "/v1/flows/{flow}/instances",
+    "/v1/flows/{flow}/bulk/{verb}",
     "/v1/flows/{flow}/instances/{key}/{verb}",
     "/v1/flows/{flow}/wait",
     "/v1/flows/{flow}/tasks",

@@ -50,7 +50,7 @@ pub use doctor::DoctorArgs;
 pub use erase::{EraseArgs, EraseVerb};
 pub use events::{BenchArgs, PubArgs, RangeArgs, ReplayArgs, SubArgs};
 pub use export::{ImportArgs, TopicExportArgs};
-pub use flow::{FlowVerb, InstanceId, InstancesArgs, StartArgs};
+pub use flow::{FlowVerb, InstanceFilter, InstanceId, InstanceTargets, InstancesArgs, StartArgs};
 pub use group::{GroupVerb, ResetArgs};
 pub use issuer::{IssuerArgs, IssuerVerb, UserGroupVerb};
 pub use local::{DevArgs, LocalNode, LocalVerb};
@@ -69,7 +69,7 @@ pub use security::{
     UserVerb,
 };
 pub use sink::SinkVerb;
-pub use stream::{AppendArgs, StreamName, StreamVerb};
+pub use stream::{AppendArgs, ListPage, StreamFilter, StreamName, StreamVerb};
 pub use top::TopArgs;
 pub use topic::{PartitionVerb, PolicyVerb, ShardVerb, TopicVerb};
 pub use trace::{FindArgs, SearchArgs, TraceArgs};

@@ -20,7 +20,7 @@ use quipu_insight::doctor::builds::Builds;
 /// Checks the data directory of a stopped node. The flag asks for a read of every segment.
 pub type ExamineDir = fn(&Path, bool) -> anyhow::Result<Vec<Finding>>;
 
-/// How long the histories of flows are searched for failed compensations.
+/// How long the instances of flows are counted.
 const FLOWS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Runs the subcommand.

@@ -132,7 +132,7 @@ pub(crate) fn of_objects(error: &quipu_objects::Error) -> u8 {
 }
 
 /// The errors by which a node rejects a name or a setting from the command line.
-const INVALID_ARGUMENTS: [ErrorCode; 22] = [
+const INVALID_ARGUMENTS: [ErrorCode; 23] = [
     ErrorCode::InvalidAcks,
     ErrorCode::InvalidTopicName,
     ErrorCode::InvalidPartitions,
@@ -151,6 +151,7 @@ const INVALID_ARGUMENTS: [ErrorCode; 22] = [
     ErrorCode::InvalidReceipt,
     ErrorCode::InvalidStream,
     ErrorCode::InvalidAppend,
+    ErrorCode::InvalidListing,
     ErrorCode::NotAStore,
     ErrorCode::InvalidFlow,
     ErrorCode::InvalidRules,

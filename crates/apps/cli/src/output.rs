@@ -18,6 +18,18 @@ pub(crate) fn optional(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
+/// The state of a stream or an instance, with a mark if its next event is late.
+pub(crate) fn marked_overdue(state: impl ToString, is_overdue: bool) -> String {
+    state.to_string() + if is_overdue { " (overdue)" } else { "" }
+}
+
+/// Explains how to continue a list, unless it has ended.
+pub(crate) fn note_next_page(cursor: Option<&str>) {
+    if let Some(cursor) = cursor {
+        note(&format!("there may be more: raise -n, or continue with --cursor {cursor}"));
+    }
+}
+
 /// Prints one line of data. Line breaks in the text are escaped.
 ///
 /// # Errors

@@ -2,7 +2,7 @@
 
 mod cancel;
 mod dead_letter;
-mod progress;
+pub(crate) mod progress;
 mod records;
 mod reset;
 mod revise;

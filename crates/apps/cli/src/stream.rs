@@ -1,4 +1,6 @@
-//! `quipu stream`: appends to, reads and deletes the streams of a store.
+//! `quipu stream`: appends to, reads, lists and deletes the streams of a store.
+
+mod list;
 
 use anyhow::ensure;
 use quipu_client::stream::Appended;
@@ -22,6 +24,8 @@ pub fn run(global: &Global, verb: StreamVerb) -> anyhow::Result<()> {
             StreamVerb::Read { name, from, count } => {
                 read(global, &client, &name, &from, count.unwrap_or(u32::MAX)).await
             }
+            StreamVerb::List { filter, page } => list::run(global, &client, &filter, &page).await,
+            StreamVerb::Count(filter) => list::count(global, &client, &filter).await,
             StreamVerb::Delete { name: StreamName { store, stream }, expect, yes } => {
                 confirm(&stream, yes, "makes all later reads and appends of the stream fail")?;
                 client.streams().delete(&store, &stream, expect).await?;
@@ -106,9 +110,10 @@ async fn show(global: &Global, printer: &Printer, event: &Record) -> anyhow::Res
     }
     let content = Content::new(event, &printer.schemas(event).await);
     output::line(&format!(
-        "{}  {}  {}  {}",
+        "{}  {}  {}  {}  {}",
         optional(event.revision()),
         start_point::time(event.timestamp),
+        optional(event.author()),
         optional(content.envelope().map(|it| it.event_type)),
         optional(content.value.map(|it| it.text)),
     ))

@@ -49,6 +49,8 @@ function morph(element, content) {
     callbacks: {
       beforeAttributeUpdated: (name) => name !== "open",
       beforeNodeMorphed(old, fresh) {
+        // A form keeps what is typed in all its fields.
+        if (old.hasAttribute?.("data-keep")) return false;
         if (!old.dataset?.src) return true;
         // A part refreshes itself. If its source has changed, its content is no longer true.
         const hasMoved = old.dataset.src !== fresh.dataset.src;

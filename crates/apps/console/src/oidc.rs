@@ -39,7 +39,7 @@ fn rejected(why: impl Into<String>) -> Problem {
     Problem::new(ErrorCode::Unauthenticated, why)
 }
 
-fn random_text() -> String {
+pub(crate) fn random_text() -> String {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
     URL_SAFE_NO_PAD.encode(bytes)

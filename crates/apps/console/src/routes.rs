@@ -69,6 +69,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/dead-letters/{topic}/redrive", |it| Box::pin(changes::dead_letters::redrive(it))),
     ("/dead-letters/{topic}/discard", |it| Box::pin(changes::dead_letters::discard(it))),
     ("/flows/{flow}/send", |it| Box::pin(changes::flows::send(it))),
+    ("/flows/{flow}/send-all", |it| Box::pin(changes::flows::bulk::send(it))),
     ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
 ];
 

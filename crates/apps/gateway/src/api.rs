@@ -3,6 +3,7 @@
 mod events;
 mod flows;
 mod groups;
+mod instances;
 mod page;
 mod publish;
 mod queues;
@@ -115,9 +116,24 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "GET",
         "/v1/flows/{flow}/instances",
-        (&["since", "unfinished", "state", "limit"], |call| Box::pin(call.run(flows::list))),
+        (instances::PAGE, |call| Box::pin(call.run(instances::list))),
+    ),
+    (
+        "GET",
+        "/v1/flows/{flow}/counts",
+        (instances::FILTER, |call| Box::pin(call.run(instances::count))),
+    ),
+    (
+        "POST",
+        "/v1/flows/{flow}/bulk/{verb}",
+        (instances::PAGE, |call| Box::pin(call.run(instances::send_all))),
     ),
     ("GET", "/v1/flows/{flow}/instances/{key}", (&[], |call| Box::pin(call.run(flows::get)))),
+    (
+        "GET",
+        "/v1/flows/{flow}/instances/{key}/status",
+        (&["wait"], |call| Box::pin(flows::status(call))),
+    ),
     (
         "POST",
         "/v1/flows/{flow}/instances/{key}/{verb}",
@@ -134,7 +150,7 @@ struct Call {
     session: Arc<Session>,
     /// The topic, group, flow or ticket in the path.
     name: String,
-    /// The queue, stream or instance in the path, if it has one.
+    /// The queue, stream, instance or bulk verb in the path, if it has one.
     item: String,
     /// The action on an instance in the path, if it has one.
     verb: String,

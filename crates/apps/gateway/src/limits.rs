@@ -54,6 +54,10 @@ pub(crate) const TASKS_MAX: usize = 64;
 /// Maximum number of flow instances whose histories one request for tasks loads concurrently. This
 /// bounds its memory.
 pub(crate) const INSTANCES_MAX: usize = 8;
+/// The first pause of a request that polls for the end of an instance. Each further one doubles.
+pub(crate) const STATUS_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The longest such pause. It is below [`STOP_TIMEOUT`], so a node that stops still responds.
+pub(crate) const STATUS_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of flows whose definitions a session caches. The cache is cleared every
 /// [`CLEANUP_INTERVAL`].
 pub(crate) const CACHED_FLOWS_MAX: usize = 32;

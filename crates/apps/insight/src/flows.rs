@@ -74,8 +74,8 @@ pub fn topic_warning(topic: &str) -> Option<String> {
 pub fn queue_warning(topic: &str, queue: &str) -> Option<String> {
     let flow = of_queue(topic, queue)?;
     Some(format!(
-        "the sagas of flow {flow} that lose a task of this queue stall until the queue has been \
-         deleted, and a worker with this action starts and creates it again"
+        "the sagas of flow {flow} that lose a task of this queue stall: once they are overdue, \
+         run `quipu flow retry {flow} --overdue`"
     ))
 }
 
@@ -110,9 +110,16 @@ pub const fn effect(verb: &Verb) -> &'static str {
         Verb::Signal { .. } => {
             "completes the step that waits for the signal, now or when it starts"
         }
-        Verb::Cancel { .. } => "stops the instance, and undoes its steps in reverse order",
-        Verb::Retry => "runs the failed compensation again",
-        Verb::Skip => "leaves the effect of one step in place, and undoes the remaining steps",
+        Verb::Cancel { .. } => "waits for running actions, and undoes the steps in reverse order",
+        Verb::Retry => "runs what has failed or is overdue again, with the same effect key",
+        Verb::Skip { .. } => {
+            "counts the failed step or compensation as done without running it, and continues; \
+             without an output, a step with `on_failure: continue` counts as having had no effect"
+        }
+        Verb::Undo => {
+            "undoes the steps now, even past the pivot or while an action runs; a step without a \
+             compensation keeps its effect"
+        }
         Verb::Terminate { .. } => "ends the instance, and leaves the effects of its steps in place",
     }
 }

@@ -37,9 +37,8 @@ const TOPICS: [&str; 7] = [
     "shop.emails",
     "shop.emails.dlq",
 ];
-const STORES: [&str; 3] = ["shop.stock", "shop.stock.snapshots", "flow.checkout.events"];
-/// The `retention-bytes` of the shop's topics. The limit is a size and not an age, so that a saga
-/// keeps its history while the node is stopped.
+const STORES: [&str; 2] = ["shop.stock", "shop.stock.snapshots"];
+/// The `retention-bytes` of the shop's topics.
 const RETENTION_BYTES: &str = "2MiB";
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
@@ -94,9 +93,16 @@ async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
 /// first use, but without a size limit.
 async fn create_topics(bus: &Bus) -> Result<()> {
     let admin = bus.client().admin();
-    for topic in TOPICS.map(NewTopic::new).into_iter().chain(STORES.map(NewTopic::store)) {
-        let outcome =
-            admin.create_topic(topic.partitions(2).set("retention-bytes", RETENTION_BYTES)).await;
+    let topics = TOPICS.map(NewTopic::new).into_iter().chain(STORES.map(NewTopic::store));
+    let topics = topics.map(|it| it.set("retention-bytes", RETENTION_BYTES));
+    // A limit of size would not remove a finished instance during its first day.
+    let instances = NewTopic::store("flow.checkout.events")
+        .set("retention-time", "1h")
+        .set("segment-time", "10m")
+        .set("retention-waits", "0")
+        .set("delay-max", "365d");
+    for topic in topics.chain([instances]) {
+        let outcome = admin.create_topic(topic.partitions(2)).await;
         // A conflict means that an earlier run has created the topic.
         if let Err(error) = outcome
             && !error.is_conflict()

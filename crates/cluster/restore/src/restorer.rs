@@ -190,7 +190,7 @@ impl Target {
             return Err(self.invalid("its checkpoint has open transactions"));
         }
 
-        state.rename_queues(|old| restore::queue_id(old, self.route.partition.topic));
+        state.restore_queues(|old| restore::queue_id(old, self.route.partition.topic));
         // A single topic is restored into a cluster whose producers keep running. They start the
         // new topic at sequence 0, which the saved sequences would make look like a retry.
         if !self.is_whole_cluster {

@@ -58,7 +58,7 @@ pub(crate) fn admit(
     now: TimestampMs,
 ) -> Result<Vec<RecordHeader>, StreamsError> {
     let Some(allowance) = write.allowance() else { return Ok(Vec::new()) };
-    let label = index.label(write.stream())?;
+    let labelled = index.labelled(write.stream())?;
     let used_units = index.used_units(write.stream(), allowance)?;
-    Ok(write.admit_request(head, label.as_ref(), used_units, now)?)
+    Ok(write.admit_request(head, labelled.as_ref(), used_units, now)?)
 }

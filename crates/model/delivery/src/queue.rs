@@ -36,12 +36,15 @@ pub struct Queue {
     unhandled: BTreeSet<Offset>,
     /// The offset from which `unhandled` is complete.
     known_from: Offset,
+    /// The records below this offset may have had deliveries that this queue has not counted: from
+    /// a deleted queue, or after the backup from which it was restored.
+    pub(crate) uncounted_end: Offset,
 }
 
 impl Queue {
-    pub(crate) fn starting_at(first_id: QueueId, start: Offset) -> Self {
+    pub(crate) fn starting_at(first_id: QueueId, start: Offset, uncounted_end: Offset) -> Self {
         let position = Position { first_id, cursor: start, ..Position::default() };
-        Self { position, known_from: start, ..Self::default() }
+        Self { position, known_from: start, uncounted_end, ..Self::default() }
     }
 
     /// The first record that has been neither admitted nor passed over.
@@ -93,6 +96,12 @@ impl Queue {
         let end = self.cursor().max(start);
         let unsettled = self.entries.all().range(start..end).count() as u64;
         end.get() - start.get() - unsettled
+    }
+
+    /// The records from this offset on have a complete count of deliveries.
+    pub(crate) fn replayed_end(&self) -> Offset {
+        let reset_end = self.position.replays.last().map_or(Offset::ZERO, |it| it.end);
+        reset_end.max(self.uncounted_end)
     }
 
     /// The number of records that were trimmed before they were settled or skipped.

@@ -18,8 +18,8 @@ use crate::queue::{Queue, UNHANDLED_KEPT};
 /// The size of the largest encoded number.
 const VARINT_BYTES_MAX: usize = 10;
 /// How many numbers the partition and each queue encode, apart from entries and parked keys.
-const PARTITION_NUMBERS: usize = 9;
-const QUEUE_NUMBERS: usize = 32 + 2 * REPLAYS_KEPT + UNHANDLED_KEPT;
+const PARTITION_NUMBERS: usize = 10;
+const QUEUE_NUMBERS: usize = 33 + 2 * REPLAYS_KEPT + UNHANDLED_KEPT;
 const ENTRIES_MAX: usize = Bounds::DEFAULT.entries
     + Bounds::DEFAULT.operators
     + TOPIC_QUEUES_MAX * Bounds::DEFAULT.reserved;
@@ -49,6 +49,9 @@ pub struct Queues {
     has_had_delays: bool,
     /// The postponements that were used, or expired with their offsets.
     spent_credit: u64,
+    /// The end of the log at the last restore or deletion of a queue. Each new queue inherits it,
+    /// because it may replace a deleted one.
+    uncounted_end: Offset,
     pub(crate) by_id: BTreeMap<QueueId, Queue>,
     #[serde(skip)]
     pub(crate) bounds: Bounds,
@@ -112,10 +115,16 @@ impl Queues {
         }
 
         self.counter = counter.wrapping_add(1);
+        let count_before = self.by_id.len();
         self.by_id.retain(|id, _| queues.iter().any(|(listed, _)| listed == id));
+        if self.by_id.len() < count_before {
+            self.uncounted_end = log.high_watermark();
+        }
+
+        let uncounted_end = self.uncounted_end;
         for &(id, start) in queues {
             let start = start.clamp(log.log_start(), log.high_watermark());
-            self.by_id.entry(id).or_insert_with(|| Queue::starting_at(id, start));
+            self.by_id.entry(id).or_insert_with(|| Queue::starting_at(id, start, uncounted_end));
         }
         Reply::Done
     }
@@ -267,6 +276,18 @@ impl Queues {
     pub fn rename(&mut self, new_id: impl Fn(QueueId) -> QueueId) {
         let queues = std::mem::take(&mut self.by_id).into_iter();
         self.by_id = queues.map(|(id, queue)| (new_id(id), queue)).collect();
+    }
+
+    /// Records that this state is from a backup, after which any record may have been delivered.
+    pub fn mark_restored(&mut self, log: Progress) {
+        if *self == Self::default() {
+            // A partition that never had a queue stores no state.
+            return;
+        }
+        self.uncounted_end = log.high_watermark();
+        for queue in self.by_id.values_mut() {
+            queue.uncounted_end = log.high_watermark();
+        }
     }
 
     /// The value that the next [`Command::Sync`] must name.

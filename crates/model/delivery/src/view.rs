@@ -27,6 +27,8 @@ pub struct EntryView {
 pub struct Summary {
     pub cursor: Offset,
     pub floor: Offset,
+    /// Below this offset, a reset, a deleted queue or a restore may have lost counts of deliveries.
+    pub replayed_end: Offset,
     /// The records from the cursor on, including those that the queue will skip.
     pub backlog: u64,
     pub ready: u64,
@@ -144,6 +146,7 @@ impl Queues {
         let mut summary = Summary {
             cursor: queue.cursor(),
             floor: queue.floor(),
+            replayed_end: queue.replayed_end(),
             backlog,
             blocked: parked.values().map(|it| u64::from(it.count)).sum(),
             parked_keys: parked.len() as u64,

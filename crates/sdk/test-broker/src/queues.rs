@@ -185,6 +185,7 @@ fn describe_partition(
         partition: index,
         cursor: summary.cursor.get(),
         floor: summary.floor.get(),
+        replayed_end: summary.replayed_end.get(),
         backlog: summary.backlog,
         ready: summary.ready,
         locked: summary.locked,

@@ -1,32 +1,35 @@
 //! The definition of a flow, as `docs/reference/flows.md` describes it.
 
+mod action;
+mod duration;
+mod pivot;
+mod step;
+
 use std::collections::BTreeSet;
 
 use quipu_client::{Error, ErrorCode, Result};
-use quipu_expression::Condition;
-use quipu_types::{parse_duration_ms, print_duration};
+use quipu_expression::Expression;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use serde_saphyr::Spanned;
 
-/// The built-in action, which every worker offers.
+pub(crate) use action::Policy;
+pub(crate) use duration::{Millis, Shift};
+pub(crate) use step::{OnFailure, Step};
+
+/// The built-in action that ends waits. Every worker offers the built-in actions.
 pub(crate) const TIMER: &str = "timer";
+/// The built-in action that answers requests.
+pub(crate) const REQUEST: &str = "request";
 /// Maximum size in bytes of a definition, an input, an output or a signal's data.
 pub(crate) const BYTES_MAX: usize = 64 << 10;
 pub(crate) const DAY_MS: u64 = 86_400_000;
 /// Maximum duration of a timer in milliseconds. A timer is a delayed record, and this is the
 /// longest delay that queues support.
 pub(crate) const TIMER_MS_MAX: u64 = 365 * DAY_MS;
-/// Maximum timeout of an action in milliseconds. It is below the 24 hours for which a `Worker` lets
-/// a handler run at most, which leaves time to store the result.
-const TIMEOUT_MS_MAX: u64 = DAY_MS / 2;
 /// Maximum number of steps in a flow. A step may need two queues, for its action and its
 /// compensation, and a topic has at most 100 queues.
 const STEPS_MAX: usize = 40;
-const ATTEMPTS_MAX: u32 = 100;
-const DEFAULT_ATTEMPTS: u32 = 5;
-const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const NAME_BYTES_MAX: usize = 64;
 
 /// The steps of a flow.
@@ -39,72 +42,10 @@ pub struct Definition {
     pub name: Option<String>,
     /// A description for people.
     pub description: Option<String>,
-    pub(crate) compensation: Option<bool>,
-    pub(crate) compensate_failed_step: Option<UndoFailed>,
+    compensation: Option<bool>,
+    pub(crate) result: Option<Expression>,
     pub(crate) deadline: Option<Millis>,
     pub(crate) steps: Vec<Step>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Step {
-    pub(crate) id: String,
-    pub(crate) name: Option<String>,
-    description: Option<String>,
-    #[serde(rename = "if")]
-    pub(crate) condition: Option<Condition>,
-    pub(crate) action: Option<String>,
-    pub(crate) compensation: Option<String>,
-    timeout: Option<Millis>,
-    attempts: Option<u32>,
-    pub(crate) sleep: Option<Millis>,
-    pub(crate) signal: Option<String>,
-    pub(crate) parallel: Option<Vec<Step>>,
-}
-
-/// When a step that did not succeed is undone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Value", rename_all = "lowercase")]
-pub(crate) enum UndoFailed {
-    Unknown,
-    True,
-    False,
-}
-
-impl TryFrom<Value> for UndoFailed {
-    type Error = &'static str;
-
-    fn try_from(value: Value) -> Result<Self, Self::Error> {
-        match value.to_string().trim_matches('"') {
-            "unknown" => Ok(Self::Unknown),
-            "true" => Ok(Self::True),
-            "false" => Ok(Self::False),
-            _ => Err("compensate_failed_step must be unknown, true or false"),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(crate) struct Millis(pub(crate) u64);
-
-impl TryFrom<String> for Millis {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        if let Some(ms) = parse_duration_ms(&text)
-            && (1..=TIMER_MS_MAX).contains(&ms)
-        {
-            return Ok(Self(ms));
-        }
-        Err(format!("\"{text:.64}\" is not a duration of 1ms to 365d, such as 30s"))
-    }
-}
-
-impl From<Millis> for String {
-    fn from(time: Millis) -> Self {
-        print_duration(time.0)
-    }
 }
 
 impl Definition {
@@ -120,6 +61,9 @@ impl Definition {
         if definition.steps.is_empty() || count > STEPS_MAX {
             return Err(invalid(format!("the flow has {count} steps: use 1 to {STEPS_MAX}")));
         }
+        if let Some(result) = &definition.result {
+            check_variables(result).map_err(|why| invalid(format!("result: {why}")))?;
+        }
 
         let mut ids = BTreeSet::new();
         let steps = definition
@@ -129,7 +73,7 @@ impl Definition {
         for (index, step) in steps.enumerate() {
             let is_new_id = ids.insert(&step.id);
             let result = if is_new_id {
-                step.check()
+                step.check().and_then(|()| definition.check_position(step))
             } else {
                 Err("an earlier step has the same id: rename one of them".to_owned())
             };
@@ -148,7 +92,7 @@ impl Definition {
             name: None,
             description: None,
             compensation: None,
-            compensate_failed_step: None,
+            result: None,
             deadline: None,
             steps: Vec::new(),
         }
@@ -159,66 +103,20 @@ impl Definition {
         self.steps.iter().flat_map(Step::branches)
     }
 
-    /// The actions and compensations, and the timer.
+    /// The actions and compensations, and the built-in actions.
     pub(crate) fn actions(&self) -> BTreeSet<&str> {
-        let names = self.leaves().flat_map(|step| [&step.action, &step.compensation]);
-        names.filter_map(Option::as_deref).chain([TIMER]).collect()
+        let policies = self.leaves().flat_map(Step::policies);
+        policies.map(|it| it.action).chain([TIMER, REQUEST]).collect()
+    }
+
+    /// Whether steps are ever undone.
+    pub(crate) fn compensates(&self) -> bool {
+        self.compensation.unwrap_or(true)
     }
 }
 
-impl Step {
-    /// The steps of a parallel step, or else this step.
-    pub(crate) fn branches(&self) -> &[Self] {
-        self.parallel.as_deref().unwrap_or_else(|| std::slice::from_ref(self))
-    }
-
-    pub(crate) fn timeout_ms(&self) -> u64 {
-        self.timeout.map_or(DEFAULT_TIMEOUT_MS, |Millis(ms)| ms)
-    }
-
-    pub(crate) fn attempts(&self) -> u32 {
-        self.attempts.unwrap_or(DEFAULT_ATTEMPTS)
-    }
-
-    fn check(&self) -> Result<(), String> {
-        check_name("step", &self.id)?;
-        if let Some(signal) = &self.signal {
-            check_name("signal", signal)?;
-        }
-        let actions = || self.action.iter().chain(&self.compensation);
-        for action in actions() {
-            check_name("action", action)?;
-        }
-        if let Some(condition) = &self.condition {
-            condition.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())?;
-        }
-
-        let is_action = self.action.is_some();
-        let is_signal = self.signal.is_some();
-        let kinds = [is_action, is_signal, self.sleep.is_some(), self.parallel.is_some()];
-        let problem = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
-            "give exactly one of action, sleep, signal and parallel"
-        } else if !is_action && (self.compensation.is_some() || self.attempts.is_some()) {
-            "compensation and attempts apply only to an action: remove them"
-        } else if !is_action && !is_signal && self.timeout.is_some() {
-            "timeout applies only to an action or a signal: remove it"
-        } else if is_signal && self.timeout.is_none() {
-            "a signal needs a timeout, such as 7d"
-        } else if is_action && self.timeout_ms() > TIMEOUT_MS_MAX {
-            "the timeout of an action is at most 12h: start longer work, and wait for a signal"
-        } else if !(1..=ATTEMPTS_MAX).contains(&self.attempts()) {
-            "attempts must be 1 to 100"
-        } else if actions().any(|it| it == TIMER) {
-            "the action timer is built in: choose another name"
-        } else if self.branches().is_empty()
-            || self.branches().iter().any(|it| it.parallel.is_some())
-        {
-            "parallel needs at least one step, and none of them may be parallel"
-        } else {
-            return Ok(());
-        };
-        Err(problem.to_owned())
-    }
+fn check_variables(expression: &Expression) -> Result<(), String> {
+    expression.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())
 }
 
 /// The start of a message about the step with this index, counted in the order of the text.
@@ -315,12 +213,38 @@ mod tests {
             ("{id: b, sleep: 1s, compensation: x}", "only to an action"),
             ("{id: b, sleep: 1s, timeout: 1s}", "only to an action or a signal"),
             ("{id: b, signal: x}", "needs a timeout"),
+            ("{id: b, action: request}", "built in"),
+            ("{id: b, action: x, pauses: [1m, 1s]}", "the longest"),
+            ("{id: b, action: x, compensation: {action: z, attempts: 0}}", "1 to 100"),
+            ("{id: b, action: x, for_each: input.all, pivot: true}", "cannot be a pivot"),
+            ("{id: b, action: x, for_each: inptu.all}", "inptu"),
+            ("{id: b, action: x, until: input.due}", "exactly one of"),
+            ("{id: b, signal: x, until: input.due, timeout: 1d}", "not both"),
+            ("{id: b, sleep: 1s, offset: -1d}", "only to until"),
+            ("{id: b, sleep: 1s, on_failure: undo}", "after the pivot a"),
+            ("{id: b, on_failure: pause, parallel: [{id: c, action: x}]}", "its branches"),
             ("{id: b, parallel: []}", "at least one step"),
             ("{id: b, parallel: [{id: c, parallel: []}]}", "none of them"),
         ] {
             let text = format!("flow: f\nsteps:\n- {{id: a, action: x}}\n- {step}");
             let error = Definition::parse(&text).unwrap_err().to_string();
             assert!(error.contains("line 4") && error.contains(expected), "{step}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_action_between_a_compensated_step_and_the_pivot_needs_a_compensation() {
+        for (field, is_valid) in [
+            ("attempts: 1", false),
+            ("compensation: none", true),
+            ("compensation: z", true),
+            ("pivot: true", true),
+        ] {
+            let text = format!(
+                "flow: f\nsteps: [{{id: a, action: x, compensation: z}}, \
+                 {{id: b, action: x, {field}}}, {{id: c, action: x}}]"
+            );
+            assert_eq!(Definition::parse(&text).is_ok(), is_valid, "{field}");
         }
     }
 

@@ -1,87 +1,24 @@
 //! The events of an instance, as `docs/formats/flows.md` describes them.
 
-use std::fmt;
-use std::str::FromStr;
-
 use quipu_client::{Error, ErrorCode, Record, Result, TimestampMs};
 pub(crate) use quipu_types::stream::ID_HEADER;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::definition::check_size;
+use crate::definition::{check_size, invalid};
+use crate::state::FlowState;
 
 pub(crate) const TENANT_HEADER: &str = "ce_tenant";
 /// Maximum nesting depth of an input, an output or a signal's data. It is well below the 128 levels
 /// that `serde_json` parses, so that every stored event can be read.
 const DEPTH_MAX: usize = 64;
+/// `serde_json` does not read an object back as it was written if its first key starts with this.
+const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
 /// The length after which [`FlowEvent::detail`] is cut.
 const DETAIL_BYTES_MAX: usize = 200;
-
-/// The state of an instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum FlowState {
-    /// It runs its steps.
-    Running,
-    /// Every step succeeded or was skipped.
-    Completed,
-    /// It undoes its steps.
-    Compensating,
-    /// Its steps are undone. A late result of a step makes it compensate again.
-    Compensated,
-    /// A compensation has no attempts left, and waits for an operator.
-    CompensationFailed,
-    /// It failed or was cancelled, and its flow has `compensation: false`.
-    Failed,
-    /// An operator ended it without undoing its steps.
-    Terminated,
-}
-
-impl FlowState {
-    /// Every state.
-    pub const ALL: [Self; 7] = [
-        Self::Running,
-        Self::Completed,
-        Self::Compensating,
-        Self::Compensated,
-        Self::CompensationFailed,
-        Self::Failed,
-        Self::Terminated,
-    ];
-
-    /// Whether no work is left, for workers or for an operator.
-    #[must_use]
-    pub const fn is_finished(self) -> bool {
-        self.verbs().is_empty()
-    }
-
-    pub(crate) const fn verbs(self) -> &'static [&'static str] {
-        match self {
-            Self::Running => &["signal", "cancel", "terminate"],
-            Self::Compensating => &["terminate"],
-            Self::CompensationFailed => &["retry", "skip", "terminate"],
-            Self::Completed | Self::Compensated | Self::Failed | Self::Terminated => &[],
-        }
-    }
-}
-
-impl fmt::Display for FlowState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
-impl FromStr for FlowState {
-    type Err = Error;
-
-    fn from_str(text: &str) -> Result<Self> {
-        Self::deserialize(json!(text.to_uppercase().replace('-', "_"))).map_err(|_| {
-            let states = Self::ALL.map(|it| it.to_string()).join(", ");
-            Error::invalid(format!("\"{text:.64}\" is not a state: use one of {states}"))
-        })
-    }
-}
+/// Maximum length in bytes of an error or a reason in the history.
+const ERROR_BYTES_MAX: usize = 2_048;
 
 /// A task, as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,8 +51,36 @@ pub enum Purpose {
     Signal,
     /// The flow's `deadline`.
     Deadline,
-    /// The daily report of a failed compensation.
-    Reminder,
+    /// Another decision, as soon as this one is stored.
+    Wake,
+}
+
+impl Purpose {
+    /// Whether the task calls code of the user, and so may have an effect.
+    pub(crate) const fn is_action(self) -> bool {
+        matches!(self, Self::Run | Self::Undo)
+    }
+}
+
+/// Why a request was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rejection {
+    /// It is malformed, or exceeds a limit.
+    Invalid,
+    /// The state of the instance does not allow it.
+    WrongState,
+}
+
+impl Rejection {
+    /// The code with which the sender's call fails.
+    #[must_use]
+    pub const fn code(self) -> ErrorCode {
+        match self {
+            Self::Invalid => ErrorCode::InvalidFlow,
+            Self::WrongState => ErrorCode::WrongFlowState,
+        }
+    }
 }
 
 /// A fact in the history of an instance. `step` is a step's id, and `task` a task's revision.
@@ -123,6 +88,8 @@ pub enum Purpose {
 #[serde(tag = "type")]
 #[expect(missing_docs, reason = "docs/formats/flows.md describes each event and field")]
 pub enum FlowEvent {
+    Request { subject: String },
+    RequestRejected { cause: Rejection, error: String },
     FlowStarted { definition: String, input: Value },
     Task(Scheduled),
     AttemptFailed { step: String, task: u64, error: String },
@@ -130,6 +97,12 @@ pub enum FlowEvent {
     StepSucceeded { step: String, task: u64, output: Value },
     StepFailed { step: String, error: String },
     StepSkipped { step: String },
+    StepCancelled { step: String },
+    StepRetried { step: String },
+    StepResolved { step: String, output: Value },
+    StepRuledOut { step: String },
+    ItemsListed { step: String, items: Vec<Value> },
+    ItemsSucceeded { step: String },
     StepCompensated { step: String, task: u64 },
     SignalReceived { name: String, data: Value },
     SignalConsumed { step: String },
@@ -138,10 +111,16 @@ pub enum FlowEvent {
     CompensationRetried { step: String },
     CompensationSkipped { step: String },
     FlowCancelled { reason: Option<String> },
-    FlowTerminated { reason: Option<String> },
-    FlowFailed { error: String },
-    FlowCompleted,
-    FlowCompensated,
+    DeadlinePassed,
+    UndoOrdered,
+    FlowRetried,
+    FlowStopping { error: String },
+    FlowPaused { error: String },
+    FlowResumed,
+    FlowTerminated { key: String, reason: Option<String> },
+    FlowFailed { key: String, result: Value, error: String },
+    FlowCompleted { key: String, result: Value, error: Option<String> },
+    FlowCompensated { key: String, result: Value },
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events lack the field")]
@@ -165,6 +144,12 @@ impl FlowEvent {
             | Self::StepSucceeded { step, .. }
             | Self::StepFailed { step, .. }
             | Self::StepSkipped { step }
+            | Self::StepCancelled { step }
+            | Self::StepRetried { step }
+            | Self::StepResolved { step, .. }
+            | Self::StepRuledOut { step }
+            | Self::ItemsListed { step, .. }
+            | Self::ItemsSucceeded { step }
             | Self::StepCompensated { step, .. }
             | Self::SignalConsumed { step }
             | Self::CompensationFailed { step, .. }
@@ -203,22 +188,30 @@ impl FlowEvent {
                 Purpose::Sleep => "end of the sleep".to_owned(),
                 Purpose::Signal => "timeout of the signal".to_owned(),
                 Purpose::Deadline => "deadline".to_owned(),
-                Purpose::Reminder => "daily reminder".to_owned(),
+                Purpose::Wake => "end of the retries".to_owned(),
             },
-            Self::FlowStarted { input: data, .. } | Self::StepSucceeded { output: data, .. }
+            Self::FlowStarted { input: data, .. }
+            | Self::StepSucceeded { output: data, .. }
+            | Self::StepResolved { output: data, .. }
                 if !data.is_null() =>
             {
                 data.to_string()
             }
+            Self::Request { subject } => subject.clone(),
+            Self::ItemsListed { items, .. } => format!("{} item(s)", items.len()),
             Self::SignalReceived { name, data } => format!("{name} {data}"),
             Self::AttemptFailed { error, .. }
             | Self::AttemptUnknown { error, .. }
             | Self::StepFailed { error, .. }
             | Self::CompensationStarted { error }
             | Self::CompensationFailed { error, .. }
-            | Self::FlowFailed { error }
+            | Self::RequestRejected { error, .. }
+            | Self::FlowStopping { error }
+            | Self::FlowPaused { error }
+            | Self::FlowFailed { error, .. }
+            | Self::FlowCompleted { error: Some(error), .. }
             | Self::FlowCancelled { reason: Some(error) }
-            | Self::FlowTerminated { reason: Some(error) } => error.clone(),
+            | Self::FlowTerminated { reason: Some(error), .. } => error.clone(),
             _ => String::new(),
         };
         shortened(text, DETAIL_BYTES_MAX).replace(char::is_control, " ")
@@ -233,9 +226,10 @@ pub(crate) enum Known {
     Nothing,
     /// The task was delivered again, so its action is presumed to have run without a report.
     Presumed,
+    /// It had no effect. This refutes a presumption, but not the report of another worker.
+    Failed,
     /// A worker has reported that the effect is unknown.
     Unknown,
-    Failed,
     Succeeded,
 }
 
@@ -246,6 +240,9 @@ pub(crate) struct Stored {
     pub(crate) event: FlowEvent,
     pub(crate) state: FlowState,
     pub(crate) version: u64,
+    /// The revision of the request that the event answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) request: Option<u64>,
 }
 
 pub(crate) fn task_type(action: &str) -> String {
@@ -265,7 +262,7 @@ pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
             "apply the definition again".to_owned()
         } else {
             let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-            format!("remove {key:?}, without undoing it, with `quipu stream delete {topic} KEY`")
+            format!("end {key:?}, without undoing it, with `quipu flow terminate`")
         };
         let text = format!(
             "cannot read the event {topic}/{partition}@{offset}: {why:.80}; if a newer version of \
@@ -277,18 +274,56 @@ pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
 
 /// Checks the limits of an input, an output or a signal.
 pub(crate) fn check_data(what: &str, data: &Value) -> Result<(), String> {
-    fn check_depth(data: &Value, depth: usize) -> Result<(), String> {
+    fn check_readable(data: &Value, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             return Err(format!("is nested more than {DEPTH_MAX} levels deep: flatten it"));
         }
+        let mut keys = data.as_object().into_iter().flat_map(|it| it.keys());
+        if keys.any(|it| it.starts_with(RESERVED_KEY_PREFIX)) {
+            return Err(format!("has a key that starts with {RESERVED_KEY_PREFIX}: rename it"));
+        }
+
         let fields = data.as_object().into_iter().flat_map(|it| it.values());
         let mut children = fields.chain(data.as_array().into_iter().flatten());
-        children.try_for_each(|it| check_depth(it, depth + 1))
+        children.try_for_each(|it| check_readable(it, depth + 1))
     }
 
-    check_depth(data, 0).map_err(|why| format!("{what} {why}"))?;
+    check_readable(data, 0).map_err(|why| format!("{what} {why}"))?;
     check_size(what, data.to_string().len())
         .map_err(|why| why + ": store it elsewhere and pass a reference")
+}
+
+/// Checks the JSON text of an input, an output or a signal. The parser rounds an integer beyond 64
+/// bits, so only the text distinguishes it from a float.
+///
+/// # Errors
+/// `INVALID_FLOW` if it has such an integer.
+pub fn check_integers(json: &[u8]) -> Result<()> {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+    // Split at every byte that is in a string or cannot be part of a number.
+    let words = json.split(|&byte| {
+        if byte == b'"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_in_string || !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')
+    });
+
+    for word in words.filter(|it| !it.is_empty()).map(String::from_utf8_lossy) {
+        let is_integer = !word.contains(['.', 'e', 'E']);
+        if is_integer && word.parse::<i64>().is_err() && word.parse::<u64>().is_err() {
+            return Err(invalid(format!(
+                "the integer {word:.64} exceeds 64 bits: pass it as a string or as a float"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// An error or a reason, as the history stores it.
+pub(crate) fn error_text(text: String) -> String {
+    shortened(text, ERROR_BYTES_MAX)
 }
 
 pub(crate) fn shortened(mut text: String, bytes_max: usize) -> String {

@@ -6,27 +6,33 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_client::queue::{NewQueue, Queue};
-use quipu_client::stream::Expected;
+use quipu_client::stream::{Expected, Label, Phase};
 use quipu_client::{
     Client, Error, ErrorCode, NewRecord, NewTopic, Record, Result, Start, TimestampMs, framework,
 };
 use quipu_events::{Bus, add_envelope};
+use quipu_types::stream::request;
 use serde::Serialize;
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::time::Instant;
 
-use crate::definition::{Definition, TIMER, check_name, invalid};
+use crate::cache::Cache;
+use crate::definition::{Definition, REQUEST, TIMER, check_name, invalid};
 use crate::event::{ID_HEADER, decode, task_type};
 use crate::metrics;
+use crate::role::Role;
 
 /// The pause before a call is repeated, after the client's own retries have failed.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 /// The pause before a stream is read again, after an append has had a conflict.
 pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(10);
 /// Maximum number of parsed definitions in the cache of a handle.
 const CACHED_MAX: usize = 16;
+/// The queues that every worker serves, and that have no action of a user.
+pub(crate) const BUILT_IN: [&str; 2] = [TIMER, REQUEST];
 
-/// A flow: its definition, its instances and its workers. Clones share a cache of definitions.
+/// A flow: its definition, its instances and its workers. Clones share their caches.
 ///
 /// A method that takes the `id` of an instance accepts `NAME/KEY`, or the key alone.
 #[derive(Clone, Debug)]
@@ -39,12 +45,23 @@ pub(crate) struct Shared {
     /// The start of the names of its stores and queues.
     prefix: String,
     events: String,
-    definitions: String,
+    pub(crate) definitions: String,
     /// The parsed definitions, by the id of the event that stores each. Version numbers cannot be
     /// the key, because they repeat if a flow is deleted and applied again.
     cache: Mutex<BTreeMap<String, Arc<Definition>>>,
+    latest: AsyncMutex<Option<LatestRead>>,
+    pub(crate) instances: Cache,
+    /// The role of the client's login, once a command has needed it.
+    pub(crate) role: Mutex<Option<Role>>,
     /// The error with which a worker of this handle has stopped.
     pub(crate) failure: watch::Sender<Option<Error>>,
+}
+
+/// The last read of the latest version.
+#[derive(Debug)]
+struct LatestRead {
+    started_at: Instant,
+    result: Result<(Record, TimestampMs)>,
 }
 
 /// The result of [`Flow::apply`].
@@ -80,6 +97,9 @@ impl Flow {
             definitions: format!("{prefix}definition"),
             prefix,
             cache: Mutex::default(),
+            latest: AsyncMutex::default(),
+            instances: Cache::new(),
+            role: Mutex::default(),
             failure: watch::Sender::default(),
         }))
     }
@@ -133,6 +153,8 @@ impl Flow {
         // With its own limit, neither a policy nor a retention time makes the store reject a timer.
         let delay_max = format!("{}ms", crate::definition::TIMER_MS_MAX);
         let store = NewTopic::store(self.store()).set("delay-max", delay_max);
+        // Unfinished instances hold the store, so obsolete tasks need not.
+        let store = store.set("retention-waits", "0ms");
         Box::pin(self.ensure_store(store)).await?;
         Box::pin(self.ensure_store(NewTopic::store(&self.0.definitions).partitions(1))).await?;
 
@@ -145,7 +167,11 @@ impl Flow {
             }
 
             let record = NewRecord::new(&self.0.definitions, json!(definition).to_string());
-            let events = vec![self.with_envelope(record, "FlowDefined")?];
+            let mut record = self.with_envelope(record, "FlowDefined")?;
+            // An open stream is neither trimmed nor deleted. Without a text, it accepts no request.
+            let label = Label { phase: Phase::Open, due: None, text: String::new() };
+            record.headers.push(label.header());
+            let events = vec![record];
             let streams = self.client().streams();
             match Box::pin(streams.append(&self.0.definitions, &flow, expected(head), events)).await
             {
@@ -181,7 +207,8 @@ impl Flow {
     /// `UNKNOWN_FLOW`.
     pub async fn actions(&self) -> Result<BTreeSet<String>> {
         let versions = self.versions().await?;
-        Ok(versions.actions().into_iter().filter(|it| *it != TIMER).map(str::to_owned).collect())
+        let actions = versions.actions().into_iter().filter(|it| !BUILT_IN.contains(it));
+        Ok(actions.map(str::to_owned).collect())
     }
 
     /// The topic and the name of each queue from which a worker with these actions receives. A
@@ -190,7 +217,7 @@ impl Flow {
     /// # Errors
     /// `UNKNOWN_FLOW`; `INVALID_FLOW` for an action that no version names.
     pub async fn queues(&self, actions: &[String]) -> Result<Vec<(String, String)>> {
-        let actions = BTreeSet::from_iter(actions.iter().map(String::as_str).chain([TIMER]));
+        let actions = BTreeSet::from_iter(actions.iter().map(String::as_str).chain(BUILT_IN));
         for action in &actions {
             // Treat any failed lookup as a missing queue. That is safe, because declaring does not
             // change a queue that exists.
@@ -215,7 +242,8 @@ impl Flow {
             Some(action) => Err(invalid(format!(
                 "no version of flow {flow} has the action \"{action:.64}\": apply the definition \
                  first, or use one of {}",
-                Vec::from_iter(known_actions.iter().copied().filter(|it| *it != TIMER)).join(", ")
+                Vec::from_iter(known_actions.iter().copied().filter(|it| !BUILT_IN.contains(it)))
+                    .join(", ")
             ))),
         }
     }
@@ -224,24 +252,20 @@ impl Flow {
         &self.0.client
     }
 
-    pub(crate) fn queue_prefix(&self) -> &str {
-        &self.0.prefix
-    }
-
     pub(crate) fn queue(&self, action: &str) -> String {
         format!("{}{action}", self.0.prefix)
     }
 
     fn new_queue(&self, action: &str) -> NewQueue {
         let queue = NewQueue::new(self.store(), self.queue(action)).may_recreate(true);
-        queue.set("types", task_type(action)).set("max-deliveries", "unlimited")
+        queue.set("types", delivered_type(action)).set("max-deliveries", "unlimited")
     }
 
     /// Looks up the queue of an action. The client caches the result for a few seconds.
     pub(crate) async fn find_queue(&self, action: &str) -> Result<Queue> {
         self.client()
             .queues()
-            .handler(self.store(), &self.queue(action), Some(&task_type(action)))
+            .handler(self.store(), &self.queue(action), Some(&delivered_type(action)))
             .await
     }
 
@@ -281,10 +305,29 @@ impl Flow {
         }
     }
 
-    /// The event of the latest version, and the cluster's time.
+    /// The event of the latest version, and the cluster's time. One read serves all calls that were
+    /// made before it started, so none of them misses a version.
     pub(crate) async fn latest(&self) -> Result<(Record, TimestampMs)> {
-        let mut page =
-            self.call(self.client().streams().last(&self.0.definitions, self.name())).await?;
+        let called_at = Instant::now();
+        let mut latest = self.0.latest.lock().await;
+        if let Some(read) = latest.as_ref().filter(|it| it.started_at > called_at) {
+            return read.result.clone();
+        }
+
+        let started_at = Instant::now();
+        let result = self.read_latest().await;
+        *latest = Some(LatestRead { started_at, result: result.clone() });
+        result
+    }
+
+    async fn read_latest(&self) -> Result<(Record, TimestampMs)> {
+        let streams = self.client().streams();
+        let store = &self.0.definitions;
+        let mut page = self.call(streams.last(store, self.name())).await?;
+        if !page.events.iter().all(is_version) {
+            page = self.call(streams.read_all(store, self.name(), 1)).await?;
+            page.events.retain(is_version);
+        }
         let record = page.events.pop().ok_or_else(|| self.unknown_flow_error())?;
         Ok((record, page.now))
     }
@@ -329,6 +372,7 @@ impl Flow {
         for record in &page.events {
             // An unreadable version must not block the others. Its instances report the error.
             if let Some(version) = record.revision()
+                && is_version(record)
                 && let Ok(definition) = decode(record)
             {
                 readable.insert(version, definition);
@@ -403,6 +447,16 @@ impl Versions {
         }
         warnings
     }
+}
+
+/// A rule such as `request:flow.*` also lets its holder start the stream before the first version.
+fn is_version(event: &Record) -> bool {
+    event.request_subject().is_none()
+}
+
+/// The type of the records that the queue of an action delivers.
+pub(crate) fn delivered_type(action: &str) -> String {
+    if action == REQUEST { request::TYPE.to_owned() } else { task_type(action) }
 }
 
 /// The condition of an append to a stream whose last revision is `head`.

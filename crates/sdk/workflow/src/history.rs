@@ -1,23 +1,19 @@
-//! Reads the stream of an instance, and appends to it.
+//! Reads the stream of an instance.
 
 use std::sync::Arc;
 
-use quipu_client::queue::Ticket;
-use quipu_client::{
-    Error, ErrorCode, NewRecord, Record, Result, TimestampMs, TraceContext, framework,
-};
-use serde::Deserialize;
-use serde_json::json;
+use quipu_client::stream::Page;
+use quipu_client::{Error, ErrorCode, Record, Result, Retry, TimestampMs, TraceContext};
 use tokio::time::Instant;
 
-use crate::decide::Decision;
+use crate::FlowState;
 use crate::definition::Definition;
-use crate::event::{FlowEvent, FlowState, ID_HEADER, Scheduled, Stored, TENANT_HEADER, decode};
-use crate::flow::{CONFLICT_PAUSE, Flow, expected};
-use crate::metrics;
+use crate::event::{FlowEvent, ID_HEADER, Stored, TENANT_HEADER, decode};
+use crate::flow::Flow;
 use crate::progress::Progress;
 
 /// An instance, as it was read.
+#[derive(Clone)]
 pub(crate) struct History {
     pub(crate) key: String,
     pub(crate) tenant: Option<String>,
@@ -29,24 +25,15 @@ pub(crate) struct History {
     pub(crate) read_time: TimestampMs,
     /// The time of the read on the local monotonic clock.
     pub(crate) read_instant: Instant,
-    /// What to do if the definition was deleted. It is kept for reading the instance again after a
-    /// conflict.
-    pub(crate) missing_definition: MissingDefinition,
 }
 
-/// What a load does if the definition of the instance was deleted.
+/// What a load does if the definition of the instance was deleted, or an event is unreadable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MissingDefinition {
     /// Fail, unless the instance is terminated.
     Reject,
-    /// Use a definition without steps, which is enough to show or terminate the instance.
+    /// Omit the steps or the event, which is enough to show the instance.
     Accept,
-}
-
-/// The field that a delayed task has in addition to those of [`Scheduled`].
-#[derive(Deserialize)]
-struct DelayedTask {
-    ticket: Ticket,
 }
 
 impl History {
@@ -56,14 +43,39 @@ impl History {
         TimestampMs::new(self.read_time.get().saturating_add(elapsed_ms))
     }
 
-    pub(crate) fn record(&self, revision: u64) -> &Record {
-        &self.records[usize::try_from(revision - 1).expect("the records are in memory")]
+    pub(crate) fn get(&self, revision: u64) -> Option<&Record> {
+        self.records.get(usize::try_from(revision.checked_sub(1)?).ok()?)
     }
 
-    /// The revision of the event with this id.
-    pub(crate) fn revision_of(&self, id: &str) -> Option<u64> {
-        self.records.iter().rfind(|it| it.header_text(ID_HEADER) == Some(id))?.revision()
+    pub(crate) fn record(&self, revision: u64) -> &Record {
+        self.get(revision).expect("the revision is in the history")
     }
+
+    /// The revision of a record, unless it belongs to another instance that has had the same key.
+    pub(crate) fn revision_of(&self, record: &Record) -> Option<u64> {
+        let revision = record.revision()?;
+        let own = self.get(revision)?;
+        let is_same =
+            own.offset == record.offset && own.header(ID_HEADER) == record.header(ID_HEADER);
+        is_same.then_some(revision)
+    }
+
+    /// The event that answers the request with this revision.
+    pub(crate) fn answer_to(&self, request: u64) -> Option<Stored> {
+        let later = events(&self.records).filter(|it| it.revision() > Some(request));
+        later.filter_map(|it| decode::<Stored>(it).ok()).find(|it| it.request == Some(request))
+    }
+}
+
+/// The records that workers have written. The value of a request can imitate any of them.
+fn events(records: &[Record]) -> impl DoubleEndedIterator<Item = &Record> {
+    records.iter().filter(|it| it.request_subject().is_none())
+}
+
+/// Whether a load has failed for a reason that [`MissingDefinition::Accept`] ignores.
+pub(crate) fn is_unreadable(error: &Error) -> bool {
+    use ErrorCode::{HistoryTruncated, LevelUnsupported, UnknownFlow};
+    matches!(error.code(), Some(HistoryTruncated | LevelUnsupported | UnknownFlow))
 }
 
 impl Flow {
@@ -72,150 +84,139 @@ impl Flow {
     }
 
     pub(crate) async fn load_with(&self, key: &str, missing: MissingDefinition) -> Result<History> {
-        let page = self.call(self.client().streams().read_all(self.store(), key, 1)).await?;
-        let records = page.events;
-        let read_time = page.now;
+        let page = self.read_from(key, 1).await?;
         let read_instant = Instant::now();
-        let Some(Stored { event: FlowEvent::FlowStarted { definition, .. }, version, .. }) =
-            records.first().map(decode).transpose()?
-        else {
-            let text = format!("flow {} has no instance with the key {key:?}", self.name());
-            return Err(Error::local(ErrorCode::UnknownInstance, text));
-        };
+        let records = page.events;
+        let first = records.first().ok_or_else(|| self.unknown_instance(key))?;
 
-        let lookup = self.version(version, &definition).await;
-        let code = lookup.as_ref().err().and_then(Error::code);
-        let definition = if let Some(
-            code @ (ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow),
-        ) = code
-        {
-            let Stored { state, .. } = decode(&records[records.len() - 1])?;
-            if missing == MissingDefinition::Reject && state != FlowState::Terminated {
-                let id = self.id(key);
-                let store = self.store();
-                let text = format!(
-                    "{id} is {state}, and version {version} of its definition was deleted: see its \
-                     events with `quipu stream read {store} KEY`; if it is unfinished, end it with \
-                     `quipu flow terminate`, and undo its steps by hand"
-                );
-                return Err(Error::local(code, text));
+        let last: Option<Stored> = events(&records).next_back().and_then(|it| decode(it).ok());
+        let (state, version) = last.map_or((FlowState::Pending, 0), |it| (it.state, it.version));
+        let is_lenient = missing == MissingDefinition::Accept || state == FlowState::Terminated;
+
+        let mut progress = match Box::pin(self.initial_progress(key, &records)).await {
+            Ok(progress) => progress,
+            Err(error) if is_lenient && is_unreadable(&error) => {
+                self.progress_without_steps(key, version)
             }
-            Arc::new(Definition::without_steps(self.name()))
-        } else {
-            lookup?
+            Err(error) => return Err(self.explain_undefined(key, state, version, error)),
         };
-
-        let mut progress = Progress::new(version, definition);
         for record in &records {
-            progress.apply(&decode(record)?, record.timestamp);
+            match progress.read(record) {
+                Err(_) if is_lenient => progress.revision += 1,
+                result => result?,
+            }
         }
 
-        let tenant = records[0].header_text(TENANT_HEADER).map(str::to_owned);
-        let context = records[0].trace_context();
-        Ok(History {
-            key: key.to_owned(),
-            tenant,
-            context,
-            records,
-            progress,
-            read_time,
-            read_instant,
-            missing_definition: missing,
-        })
+        let tenant = first.header_text(TENANT_HEADER).map(str::to_owned);
+        let context = first.trace_context();
+        let key = key.to_owned();
+        Ok(History { key, tenant, context, records, progress, read_time: page.now, read_instant })
     }
 
-    /// Appends the events that `decide` emits, the first with `id`. After a conflict, it reads
-    /// `history` and decides again. Each conflict is another writer's success, so the loop ends.
-    pub(crate) async fn change<T>(
-        &self,
-        history: &mut History,
-        id: Option<&str>,
-        decide: impl Fn(&History, &mut Decision) -> Result<T>,
-    ) -> Result<T> {
-        let mut is_retry = false;
-        loop {
-            let mut decision = Decision::new(&history.progress, history.now());
-            let output = decide(history, &mut decision)?;
-            if decision.events.is_empty() {
-                return Ok(output);
-            }
-
-            let Err(error) = Box::pin(self.append(history, &decision, id)).await else {
-                metrics::count(self.name(), &history.progress, &decision);
-                Box::pin(self.cancel_obsolete_tasks(history, &decision)).await;
-                return Ok(output);
-            };
-
-            // `EVENT_ID_IN_USE` is a conflict too: a copy of this request has stored the first id.
-            if !matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
-                return Err(error);
-            }
-
-            // One conflict is normal, for example when parallel steps report their results.
-            if is_retry {
-                tokio::time::sleep(framework::with_jitter(CONFLICT_PAUSE)).await;
-            }
-            is_retry = true;
-            *history = Box::pin(self.load_with(&history.key, history.missing_definition)).await?;
-        }
+    /// Like [`Self::load`], but of a long history it reads only what this handle has not seen.
+    pub(crate) async fn load_cached(&self, key: &str) -> Result<History> {
+        let cached = self.0.instances.get(key).map(Arc::unwrap_or_clone);
+        let history = Box::pin(self.load_after(key, cached)).await?;
+        self.0.instances.put(&history);
+        Ok(history)
     }
 
-    async fn append(
-        &self,
-        history: &History,
-        decision: &Decision,
-        first_id: Option<&str>,
-    ) -> Result<()> {
-        let mut records = Vec::new();
-        for stored in &decision.events {
-            let mut record = self.record_of(&history.key, stored);
-            if records.is_empty()
-                && let Some(id) = first_id
-            {
-                record = record.header(ID_HEADER, id);
+    /// Like [`Self::load`], but continues an earlier read if that is still valid.
+    pub(crate) async fn load_after(&self, key: &str, earlier: Option<History>) -> Result<History> {
+        if let Some(mut history) = earlier {
+            match self.catch_up(&mut history).await {
+                Ok(()) => return Ok(history),
+                Err(error) if error.retry() != Retry::Never => return Err(error),
+                Err(_) => self.0.instances.remove(key),
             }
-            if let Some(tenant) = &history.tenant {
-                record = record.header(TENANT_HEADER, tenant);
-            }
-            let record = record.trace_context(&history.context);
-            records.push(self.with_envelope(record, &stored.event.name())?);
+        }
+        self.load(key).await
+    }
+
+    /// Adds the records that were appended since `history` was read.
+    pub(crate) async fn catch_up(&self, history: &mut History) -> Result<()> {
+        if history.progress.start_revision.is_none() {
+            // Another worker may have started the instance with another version.
+            *history = Box::pin(self.load(&history.key)).await?;
+            return Ok(());
         }
 
-        let streams = self.client().streams();
-        let head = history.progress.revision;
-        self.call(streams.append(self.store(), &history.key, expected(head), records)).await?;
+        // Read the last known record again, to prove that this is still the same stream.
+        let page = self.read_from(&history.key, history.progress.revision).await?;
+        let mut records = page.events.into_iter();
+        if records.next().and_then(|it| history.revision_of(&it)).is_none() {
+            return Err(self.expired_instance(&history.key));
+        }
+
+        history.read_time = page.now;
+        history.read_instant = Instant::now();
+        for record in records {
+            history.progress.read(&record)?;
+            history.records.push(record);
+        }
         Ok(())
     }
 
-    /// The record of an event of the instance `key`. A delayed task contains its ticket, so that
-    /// any later writer can cancel it.
-    fn record_of(&self, key: &str, stored: &Stored) -> NewRecord {
-        let mut value = json!(stored);
-        let mut headers = Vec::new();
-        if let FlowEvent::Task(Scheduled { due: Some(due), .. }) = stored.event {
-            let ticket = Ticket::new(&NewRecord::new(self.store(), "").key(key.to_owned()), due);
-            value["ticket"] = json!(ticket);
-            let [due_header, ticket_header] = ticket.headers();
-            headers.push(due_header);
-            // An overdue task cannot be cancelled, and its ticket may have expired.
-            headers.extend((due > self.client().now()).then_some(ticket_header));
+    async fn read_from(&self, key: &str, revision: u64) -> Result<Page> {
+        match self.call(self.client().streams().read_all(self.store(), key, revision)).await {
+            Err(error) if error.code() == Some(ErrorCode::HistoryTruncated) => {
+                Err(self.expired_instance(key))
+            }
+            result => result,
         }
-        NewRecord { headers, ..NewRecord::new(self.store(), value.to_string()) }
     }
 
-    /// Cancels the delayed tasks that are no longer awaited. If that fails, a worker acks them when
-    /// they are due.
-    async fn cancel_obsolete_tasks(&self, history: &History, decision: &Decision) {
-        let awaited = decision.progress.awaited_tasks();
-        for task in history.progress.awaited_tasks() {
-            if !awaited.contains(&task)
-                && history.progress.tasks[&task].scheduled.due > Some(decision.now)
-                && let Ok(DelayedTask { mut ticket }) = decode(history.record(task))
-            {
-                // The store may have been restored under another name.
-                ticket.topic = Arc::clone(&history.record(task).topic);
-                drop(self.client().queues().cancel(&ticket).await);
+    /// An instance of the latest version without any record, and the cluster's time.
+    pub(crate) async fn unstarted(&self, key: &str) -> Result<(Progress, TimestampMs)> {
+        let (record, now) = self.latest().await?;
+        let version = record.revision().unwrap_or(0);
+        let id = record.header_text(ID_HEADER).unwrap_or_default();
+        Ok((Progress::new(key, version, id, self.parse_cached(&record)?), now))
+    }
+
+    /// The state before the first of `records`.
+    async fn initial_progress(&self, key: &str, records: &[Record]) -> Result<Progress> {
+        let first: Option<Stored> = events(records).next().map(decode).transpose()?;
+        match first {
+            None => Ok(self.unstarted(key).await?.0),
+            Some(Stored {
+                event: FlowEvent::FlowStarted { definition: id, .. }, version, ..
+            }) => {
+                let definition = self.version(version, &id).await?;
+                Ok(Progress::new(key, version, &id, definition))
             }
+            // The instance has ended before it started.
+            Some(Stored { version, .. }) => Ok(self.progress_without_steps(key, version)),
         }
+    }
+
+    /// Adds advice to an error that says that the definition of an instance is deleted.
+    fn explain_undefined(&self, key: &str, state: FlowState, version: u64, error: Error) -> Error {
+        let Some(code @ (ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow)) = error.code()
+        else {
+            return error;
+        };
+        let id = self.id(key);
+        let store = self.store();
+        let text = format!(
+            "{id} is {state}, and version {version} of its definition was deleted: see its events \
+             with `quipu stream read {store} KEY`; if it is unfinished, end it with \
+             `quipu flow terminate`, and undo its steps by hand"
+        );
+        Error::local(code, text)
+    }
+
+    fn progress_without_steps(&self, key: &str, version: u64) -> Progress {
+        Progress::new(key, version, "", Arc::new(Definition::without_steps(self.name())))
+    }
+
+    pub(crate) fn unknown_instance(&self, key: &str) -> Error {
+        let text = format!("flow {} has no instance with the key {key:?}", self.name());
+        Error::local(ErrorCode::UnknownInstance, text)
+    }
+
+    fn expired_instance(&self, key: &str) -> Error {
+        let text = format!("{} has expired: its history was removed", self.id(key));
+        Error::local(ErrorCode::UnknownInstance, text)
     }
 }

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use quipu_client::queue::Handling;
-use quipu_client::{Error, ErrorCode, Receipt, Record, Result, TimestampMs, framework};
+use quipu_client::{Error, Receipt, Record, Result, TimestampMs, framework};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::definition::{DAY_MS, TIMER_MS_MAX};
-use crate::event::{FlowEvent, FlowState, ID_HEADER, Stored, decode};
+use crate::definition::{DAY_MS, REQUEST, TIMER_MS_MAX};
+use crate::event::{FlowEvent, ID_HEADER, Stored, decode};
 use crate::flow::Flow;
-use crate::history::{History, MissingDefinition};
-use crate::progress::{StepState, StepStatus};
+use crate::history::{History, MissingDefinition, is_unreadable};
+use crate::state::FlowState;
+use crate::step::StepStatus;
 use crate::wait::{Wait, WaitReason};
 
 /// How long an instance may go without an event before [`Flow::finished`] reports it as stalled. It
@@ -44,13 +45,19 @@ pub struct Instance {
     pub now: TimestampMs,
     /// Its input.
     pub input: Value,
-    /// Why it did not complete.
+    /// The flow's `result`, once it has ended by itself.
+    pub result: Option<Value>,
+    /// Whether a pivot has succeeded, so that a cancel is too late.
+    pub is_past_pivot: bool,
+    /// Whether its next event is at least five minutes late.
+    pub is_overdue: bool,
+    /// Why it has stopped or paused, or why it has completed without a result.
     pub error: Option<String>,
     /// The step whose compensation has failed, or else the step that failed.
     pub failed_step: Option<String>,
-    /// The verbs that its state allows.
+    /// The verbs that it accepts now.
     pub verbs: Vec<&'static str>,
-    /// Its steps, with a parallel step replaced by its branches.
+    /// Its steps, with a parallel step replaced by its branches. Started items follow their step.
     pub steps: Vec<StepStatus>,
     /// What it waits for.
     pub waits: Vec<Wait>,
@@ -69,6 +76,10 @@ pub struct Entry {
     pub offset: u64,
     /// When it was stored.
     pub time: TimestampMs,
+    /// The principal that stored it.
+    pub author: Option<String>,
+    /// The revision of the request that it answers.
+    pub request: Option<u64>,
     /// The state of the instance after it.
     pub state: FlowState,
     /// What happened.
@@ -94,22 +105,21 @@ impl Flow {
                     continue;
                 }
             }
-            return self.instance(history, waits);
+            return Ok(self.instance(history, waits));
         }
     }
 
-    /// Like [`Self::get`], but also returns an instance whose definition was deleted. That instance
-    /// has no steps, its `error` says why, and it can only be terminated.
+    /// Like [`Self::get`], but also returns an instance whose definition was deleted, or that has
+    /// an unreadable event. Its `error` says why, and it can only be terminated.
     #[doc(hidden)]
     pub async fn get_even_if_undefined(&self, id: &str) -> Result<Instance> {
         let result = Box::pin(self.get(id)).await;
-        let code = result.as_ref().err().and_then(Error::code);
-        if !matches!(code, Some(ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow)) {
+        if !result.as_ref().is_err_and(is_unreadable) {
             return result;
         }
 
         let history = Box::pin(self.load_with(self.key(id), MissingDefinition::Accept)).await?;
-        let mut instance = self.instance(history, Vec::new())?;
+        let mut instance = self.instance(history, Vec::new());
         instance.error = result.err().map(|it| it.to_string());
         instance.verbs.retain(|verb| *verb == "terminate");
         Ok(instance)
@@ -129,7 +139,7 @@ impl Flow {
         let mut is_polling = false;
 
         loop {
-            let history = match self.load(self.key(id)).await {
+            let history = match self.load_cached(self.key(id)).await {
                 Err(error) if error.is_unavailable() => {
                     self.pause_before_retry("read an instance", &error).await?;
                     continue;
@@ -143,10 +153,9 @@ impl Flow {
                 is_polling = false;
             }
 
-            // A step has a task exactly while the instance is running or compensating.
-            let Some(task) = history.progress.steps.iter().find_map(|it| it.task) else {
+            let Some((task, action)) = next_work(&history) else {
                 let waits = self.waits(&history).await;
-                return self.instance(history, waits);
+                return Ok(self.instance(history, waits));
             };
             if changed_at.elapsed() > STALLED_AFTER {
                 let reasons =
@@ -158,7 +167,7 @@ impl Flow {
             // wait for the task, so that the history is read again.
             let wait_max = framework::long_poll(self.client()) / 6;
             let pause = changed_at.elapsed().clamp(Duration::from_secs(1), wait_max);
-            let settling = Box::pin(self.wait_settled(&history, task, wait_max));
+            let settling = Box::pin(self.wait_settled(&history, task, action, wait_max));
             tokio::select! {
                 // The error of a missing queue is not reported, because polling works without it.
                 handling = settling, if !is_polling => {
@@ -180,33 +189,22 @@ impl Flow {
         &self,
         history: &History,
         task: u64,
+        action: &str,
         timeout: Duration,
     ) -> Result<Handling> {
         let Record { topic, partition, offset, timestamp, .. } = history.record(task).clone();
         let receipt =
             Receipt { topic, partition, offset: Some(offset), timestamp, is_duplicate: false };
         let queues = self.client().queues();
-        let action = &history.progress.tasks[&task].scheduled.action;
         let queue = self.find_queue(action).await?;
         Ok(queues.wait_settled(&queue, &receipt, timeout).await)
     }
 
-    fn instance(&self, history: History, waits: Vec<Wait>) -> Result<Instance> {
+    fn instance(&self, history: History, waits: Vec<Wait>) -> Instance {
         let History { key, tenant, context, records, progress, read_time, .. } = history;
-        let mut history = Vec::new();
-        for (revision, record) in (1..).zip(&records) {
-            let Stored { event, state, .. } = decode(record)?;
-            let id = record.header_text(ID_HEADER).unwrap_or_default().to_owned();
-            let offset = record.offset;
-            let time = record.timestamp;
-            history.push(Entry { revision, id, offset, time, state, event });
-        }
-
-        let failed_step = progress
-            .find_step(StepState::CompensationFailed)
-            .or(progress.failed_step)
-            .or_else(|| progress.find_step(StepState::Failed));
-        Ok(Instance {
+        let history = entries(&records);
+        let is_overdue = progress.is_overdue(read_time);
+        Instance {
             id: self.id(&key),
             flow: self.name().to_owned(),
             key,
@@ -214,16 +212,66 @@ impl Flow {
             state: progress.state,
             tenant,
             correlation_id: context.correlation_id().unwrap_or_default().to_owned(),
-            started_at: history[0].time,
-            updated_at: history[history.len() - 1].time,
+            started_at: records[0].timestamp,
+            updated_at: records[records.len() - 1].timestamp,
             now: read_time,
-            failed_step: failed_step.map(|it| progress.step_definition(it).id.clone()),
+            failed_step: progress.failed_step().map(|it| progress.steps[it].status.id.clone()),
+            verbs: progress.verbs(is_overdue),
+            steps: progress.statuses(),
+            is_past_pivot: progress.is_past_pivot,
+            is_overdue,
             input: progress.input,
+            result: progress.result,
             error: progress.error,
-            verbs: progress.state.verbs().to_vec(),
-            steps: progress.steps.into_iter().map(|it| it.status).collect(),
             waits,
             history,
-        })
+        }
     }
+}
+
+/// The revision and the action of a record that a worker must handle before the instance is
+/// finished or needs an operator.
+fn next_work(history: &History) -> Option<(u64, &str)> {
+    let progress = &history.progress;
+    if progress.state.is_finished() {
+        return None;
+    }
+    if let Some(&request) = progress.requests.keys().next() {
+        return Some((request, REQUEST));
+    }
+    if progress.state.is_stuck() {
+        return None;
+    }
+
+    let tasks = progress.steps.iter().filter_map(|it| it.task);
+    let task = tasks.min_by_key(|task| progress.tasks[task].scheduled.due)?;
+    Some((task, progress.tasks[&task].scheduled.action.as_str()))
+}
+
+/// The readable events. Loading the history has already failed, unless it accepts other events.
+fn entries(records: &[Record]) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut state = FlowState::Pending;
+    for (revision, record) in (1..).zip(records) {
+        let (event, request) = if let Some(subject) = record.request_subject() {
+            (FlowEvent::Request { subject: subject.to_owned() }, None)
+        } else if let Ok(stored) = decode::<Stored>(record) {
+            state = stored.state;
+            (stored.event, stored.request)
+        } else {
+            continue;
+        };
+
+        entries.push(Entry {
+            revision,
+            id: record.header_text(ID_HEADER).unwrap_or_default().to_owned(),
+            offset: record.offset,
+            time: record.timestamp,
+            author: record.author().map(str::to_owned),
+            request,
+            state,
+            event,
+        });
+    }
+    entries
 }

@@ -1,47 +1,66 @@
-//! Finds instances by reading the flow's store. The last event of an instance has its state.
+//! Finds and counts instances by the labels of their streams.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use futures::future::try_join_all;
-use quipu_client::{OutOfRange, Result, Start, TimestampMs};
-use serde::{Deserialize, Serialize};
+use quipu_client::stream::{self, Label, Listed, Order, Phase};
+use quipu_client::{Result, TimestampMs, framework};
+use serde::Serialize;
 
-use crate::event::{FlowState, TENANT_HEADER, decode};
+use crate::FlowState;
 use crate::flow::Flow;
+use crate::label::{LabelText, step_word};
 
-/// Maximum number of instances that a listing holds in memory. When it is reached, only the newer
-/// half is kept.
-const CANDIDATES_MAX: usize = 100_000;
+/// How far the estimate of the cluster's time may be behind a leader's clock.
+const CLOCK_ERROR_MS: i64 = 5_000;
 
-/// Which instances [`Flow::list`] returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Selects instances. The default selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Only instances with an event from here on.
-    pub since: Option<Start>,
-    /// Only instances that are not [finished](FlowState::is_finished).
-    pub is_unfinished: bool,
     /// Only instances in this state.
     pub state: Option<FlowState>,
-    /// At most this many. Default: 100.
-    pub limit: usize,
+    /// Only instances at this step.
+    pub step: Option<String>,
+    /// Only instances whose key starts with this.
+    pub prefix: Option<String>,
+    /// Only instances of this tenant.
+    pub tenant: Option<String>,
+    /// Only instances that started at least this long ago.
+    pub older: Option<Duration>,
+    /// Only instances that are not [finished](FlowState::is_finished).
+    pub is_unfinished: bool,
+    /// Only instances whose next event is more than 5 minutes late.
+    pub is_overdue: bool,
 }
 
-impl Default for Filter {
-    fn default() -> Self {
-        Self { since: None, is_unfinished: false, state: None, limit: 100 }
+impl Filter {
+    pub(crate) fn of_streams(&self) -> stream::Filter {
+        // With the phases, a node need not examine the closed streams.
+        let is_open =
+            self.is_unfinished || self.is_overdue || self.state.is_some_and(|it| !it.is_finished());
+        let state = self.state.map(|it| it.to_string());
+        let step = self.step.as_deref().map(step_word);
+        stream::Filter {
+            phases: if is_open { vec![Phase::Open, Phase::Stuck] } else { Vec::new() },
+            words: state.into_iter().chain(step).collect(),
+            is_overdue: self.is_overdue,
+            older: self.older,
+            prefix: self.prefix.clone().unwrap_or_default(),
+            tenant: self.tenant.clone(),
+        }
     }
 }
 
 /// The result of [`Flow::list`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Listing {
-    /// The instances, the most recently changed first.
+    /// The instances, the most recently started first.
     pub instances: Vec<Summary>,
-    /// Whether further instances may match.
-    pub is_truncated: bool,
+    /// Where the next page starts, unless this is the last one.
+    pub cursor: Option<String>,
 }
 
-/// An instance, as its last event describes it.
+/// An instance in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Summary {
     /// `NAME/KEY`.
@@ -50,114 +69,185 @@ pub struct Summary {
     pub key: String,
     /// Its state.
     pub state: FlowState,
-    /// The version of its definition.
+    /// The version of its definition, or 0 while it is `PENDING`.
     pub version: u64,
     /// Its tenant.
     pub tenant: Option<String>,
-    /// The step of its latest event that has one, unless it is finished.
+    /// Its current or failed step. Of parallel steps, it is the first.
     pub step: Option<String>,
+    /// The revision of its last event.
+    pub revision: u64,
+    /// The time of its first event.
+    pub started_at: TimestampMs,
     /// The time of its last event.
     pub updated_at: TimestampMs,
+    /// The time by which its next event is due.
+    pub due: Option<TimestampMs>,
+    /// Whether that event is more than 5 minutes late.
+    pub is_overdue: bool,
 }
 
-/// The fields that events of all types have.
-#[derive(Deserialize)]
-struct Common {
-    state: FlowState,
-    version: u64,
-    step: Option<String>,
+/// The result of [`Flow::status`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[expect(missing_docs, reason = "the fields are those of `Summary`")]
+pub struct Status {
+    pub id: String,
+    pub key: String,
+    pub state: FlowState,
+    pub version: u64,
+    pub step: Option<String>,
+    pub revision: u64,
+    pub due: Option<TimestampMs>,
+    pub is_overdue: bool,
+    /// False if it is finished, or waits for an operator and has no open request.
+    pub is_active: bool,
+}
+
+/// The result of [`Flow::count`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Counts {
+    /// The number of instances.
+    pub total: u64,
+    /// How many of them are overdue.
+    pub overdue: u64,
+    /// The numbers by state, step and version, in that order.
+    pub groups: Vec<Count>,
+}
+
+impl Counts {
+    /// The number of instances in a state.
+    #[must_use]
+    pub fn of(&self, state: FlowState) -> u64 {
+        self.groups.iter().filter(|it| it.state == state).map(|it| it.count).sum()
+    }
+}
+
+/// The instances with one state, step and version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Count {
+    /// Their state.
+    pub state: FlowState,
+    /// Their current or failed step. Of parallel steps, it is the first.
+    pub step: Option<String>,
+    /// The version of their definition.
+    pub version: u64,
+    /// Their number.
+    pub count: u64,
 }
 
 impl Flow {
-    /// Lists instances. It reads the store from `since`, or else from the oldest unsettled task if
-    /// `is_unfinished` is set, or else completely.
+    /// Lists `limit` instances, or fewer at the end of the list. An instance that matches throughout
+    /// a listing is on exactly one page.
     ///
     /// # Errors
-    /// `UNKNOWN_FLOW`.
-    pub async fn list(&self, filter: Filter) -> Result<Listing> {
-        let mut reader = self.client().replay(self.store()).from(filter.since.unwrap_or_default());
-        if filter.is_unfinished && filter.since.is_none() {
-            // The start offsets only save work. If they cannot be found, for example without the
-            // permission to describe the queues, reading the whole store gives an equal result.
-            let floors = self.call(self.oldest_unsettled_offsets()).await.unwrap_or_default();
-            // After a trim, a floor can be below the log start until the queue has counted its losses.
-            reader = reader.start_offsets(floors).on_out_of_range(OutOfRange::Earliest);
-        }
-        let mut reader = self.call(reader.open()).await?;
+    /// `UNKNOWN_FLOW`; `INVALID_LISTING`; an error if any partition is unavailable.
+    pub async fn list(
+        &self,
+        filter: &Filter,
+        cursor: Option<&str>,
+        limit: usize,
+    ) -> Result<Listing> {
+        let streams = self.client().streams();
+        let filter = filter.of_streams();
+        let page = self
+            .call(streams.list(self.store(), &filter, Order::NewestFirst, cursor, limit))
+            .await?;
 
-        let mut summaries = HashMap::<String, Summary>::new();
-        let mut is_truncated = false;
-        while let Some(record) = reader.next().await.transpose()? {
-            let key =
-                String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned();
-            // Records of other programs and unreadable events must not fail the listing.
-            let event = if record.is_stream_event() { decode(&record).ok() } else { None };
-            let Some(Common { state, version, step }) = event else {
-                // Only the deletion of a stream has no value.
-                if record.value.is_none() {
-                    summaries.remove(&key);
-                }
-                continue;
-            };
-
-            let earlier = summaries.remove(&key);
-            if filter.state.is_some_and(|it| it != state)
-                || (filter.is_unfinished && state.is_finished())
-            {
-                continue;
-            }
-
-            let step = if state.is_finished() { None } else { step.or_else(|| earlier?.step) };
-            let tenant = record.header_text(TENANT_HEADER).map(str::to_owned);
-            let id = self.id(&key);
-            let updated_at = record.timestamp;
-            let summary =
-                Summary { id, key: key.clone(), state, version, tenant, step, updated_at };
-            summaries.insert(key, summary);
-
-            if summaries.len() == CANDIDATES_MAX {
-                let newer_half = newest(summaries, CANDIDATES_MAX / 2).into_iter();
-                summaries = newer_half.map(|it| (it.key.clone(), it)).collect();
-                is_truncated = true;
-            }
-        }
-
-        is_truncated |= summaries.len() > filter.limit;
-        Ok(Listing { instances: newest(summaries, filter.limit), is_truncated })
+        let now = page.now;
+        let instances = page.streams.into_iter().map(|it| self.summary(it, now)).collect();
+        Ok(Listing { instances, cursor: page.cursor })
     }
 
-    /// For each partition, an offset at or below the tasks of all unfinished instances. The map is
-    /// empty if these offsets are not known.
-    async fn oldest_unsettled_offsets(&self) -> Result<BTreeMap<u32, u64>> {
-        if Box::pin(self.is_queue_hidden(None)).await? {
-            return Ok(BTreeMap::new());
-        }
+    /// Counts instances.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub async fn count(&self, filter: &Filter) -> Result<Counts> {
+        let filter = filter.of_streams();
+        let counts = self.call(self.client().streams().count(self.store(), &filter)).await?;
 
-        let queues = self.client().queues();
-        let versions = self.versions().await?;
-        // Describe each queue by name, so that a deleted queue is an error. The caller then reads
-        // the whole store, which is the only way to find the instances that wait for that queue.
-        let names = Vec::from_iter(versions.actions().into_iter().map(|it| self.queue(it)));
-        let describing =
-            Vec::from_iter(names.iter().map(|it| queues.describe(Some(self.store()), Some(it))));
-
-        let mut start_offsets = BTreeMap::new();
-        for queue in try_join_all(describing).await?.into_iter().flatten() {
-            if !queue.unavailable.is_empty() {
-                return Ok(BTreeMap::new());
-            }
-            for partition in queue.partitions {
-                let start = start_offsets.entry(partition.partition).or_insert(partition.floor);
-                *start = partition.floor.min(*start);
-            }
+        let mut sums = BTreeMap::<_, u64>::new();
+        for count in &counts.labels {
+            let LabelText { state, steps, version } = parse_label(count.phase, &count.text);
+            *sums.entry((state, steps.into_iter().next(), version)).or_default() += count.streams;
         }
-        Ok(start_offsets)
+        let groups = sums.into_iter().map(|((state, step, version), count)| Count {
+            state,
+            step,
+            version,
+            count,
+        });
+        Ok(Counts { total: counts.total(), overdue: counts.overdue(), groups: groups.collect() })
+    }
+
+    /// The state of an instance, without its history. A starter may read it for its own instances.
+    ///
+    /// # Errors
+    /// `UNKNOWN_FLOW`, `UNKNOWN_INSTANCE`.
+    pub async fn status(&self, id: &str) -> Result<Status> {
+        let key = self.key(id);
+        let (revision, label) = self.head(key).await?.ok_or_else(|| self.unknown_instance(key))?;
+        let LabelText { state, steps, version } = parse_label(label.phase, &label.text);
+        Ok(Status {
+            id: self.id(key),
+            key: key.to_owned(),
+            state,
+            version,
+            step: steps.into_iter().next(),
+            revision,
+            due: label.due,
+            is_overdue: label.is_overdue(self.cluster_time()),
+            is_active: is_active(&label, self.cluster_time()),
+        })
+    }
+
+    /// The last revision and the label of an instance, unless it is missing or has expired.
+    pub(crate) async fn head(&self, key: &str) -> Result<Option<(u64, Label)>> {
+        let labelled = self.call(self.client().streams().label(self.store(), key)).await?;
+        let head = labelled.head;
+        Ok(labelled.label.map(|label| (head, label)))
+    }
+
+    /// An estimate of the cluster's current time.
+    pub(crate) fn cluster_time(&self) -> TimestampMs {
+        let ahead_ms = framework::cluster_ahead_ms(self.client());
+        TimestampMs::new(self.client().now().get().saturating_add(ahead_ms))
+    }
+
+    fn summary(&self, listed: Listed, now: TimestampMs) -> Summary {
+        let label = listed.label;
+        let LabelText { state, steps, version } = parse_label(label.phase, &label.text);
+        Summary {
+            id: self.id(&listed.name),
+            key: listed.name,
+            state,
+            version,
+            tenant: listed.tenant,
+            step: steps.into_iter().next(),
+            revision: listed.head,
+            started_at: listed.created_at,
+            updated_at: listed.updated_at,
+            due: label.due,
+            is_overdue: label.is_overdue(now),
+        }
     }
 }
 
-fn newest(summaries: HashMap<String, Summary>, count: usize) -> Vec<Summary> {
-    let mut sorted = Vec::from_iter(summaries.into_values());
-    sorted.sort_by(|a, b| (b.updated_at, &a.key).cmp(&(a.updated_at, &b.key)));
-    sorted.truncate(count);
-    sorted
+fn is_active(label: &Label, now: TimestampMs) -> bool {
+    match label.phase {
+        Phase::Open => true,
+        // A request keeps the phase, but is due immediately.
+        Phase::Stuck => label.due.is_some_and(|due| due.get() <= now.get() + CLOCK_ERROR_MS),
+        Phase::Closed => false,
+    }
+}
+
+/// If another program has written the text, the phase decides, so that no stream is hidden.
+pub(crate) fn parse_label(phase: Phase, text: &str) -> LabelText {
+    let state = match phase {
+        Phase::Open => FlowState::Running,
+        Phase::Stuck => FlowState::Paused,
+        Phase::Closed => FlowState::Terminated,
+    };
+    LabelText::parse(text).unwrap_or_else(|| LabelText { state, steps: Vec::new(), version: 0 })
 }

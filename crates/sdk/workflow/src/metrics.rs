@@ -5,8 +5,8 @@ use std::time::Duration;
 use metrics::{counter, describe_counter, describe_histogram, histogram};
 
 use crate::decide::Decision;
-use crate::event::{FlowEvent, FlowState};
 use crate::progress::Progress;
+use crate::{FlowEvent, FlowState};
 
 const TRANSITIONS: &str = "quipu_workflow_transitions_total";
 const STEP_SECONDS: &str = "quipu_workflow_step_seconds";
@@ -27,6 +27,10 @@ pub(crate) fn register(flow: &str) {
     }
 }
 
+pub(crate) fn count_transition(flow: &str, state: FlowState) {
+    add(TRANSITIONS, flow, "state", state, 1);
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events end no compensation")]
 pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
     // An instance without events is in no state yet.
@@ -42,15 +46,15 @@ pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
             add(COMPENSATIONS, flow, "result", result, 1);
         }
 
-        // The daily reminder repeats this event, so that a stuck instance counts again.
-        let is_stuck = matches!(stored.event, FlowEvent::CompensationFailed { .. });
-        if state != Some(stored.state) || is_stuck {
-            add(TRANSITIONS, flow, "state", stored.state, 1);
+        if state != Some(stored.state) {
+            count_transition(flow, stored.state);
         }
         state = Some(stored.state);
     }
 
-    for (old, new) in before.steps.iter().zip(&decision.progress.steps) {
+    // Each item of a `for_each` would be a series of its own. Items follow all other steps.
+    let steps = before.steps.iter().take_while(|it| it.item.is_none());
+    for (old, new) in steps.zip(&decision.progress.steps) {
         let old = &old.status;
         let new = &new.status;
         if let (Some(start), None, Some(end)) = (old.started_at, old.ended_at, new.ended_at) {
@@ -62,18 +66,13 @@ pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
 
 /// Registers the description of each metric.
 pub fn describe() {
-    describe_counter!(
-        TRANSITIONS,
-        "Instances that entered a state, by workflow and state. One that stays in \
-         COMPENSATION_FAILED counts again each day."
-    );
+    describe_counter!(TRANSITIONS, "Instances that entered a state, by workflow and state.");
     describe_histogram!(
         STEP_SECONDS,
         "Time from the start of a step to its end, with all waits and retries, by workflow and step."
     );
     describe_counter!(
         COMPENSATIONS,
-        "Compensations that ended, by workflow and result: ok, failed or skipped. A failed one \
-         counts again each day."
+        "Compensations that ended, by workflow and result: ok, failed or skipped."
     );
 }

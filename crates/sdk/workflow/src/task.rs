@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quipu_client::queue::{Locked, Receipt, SettleOutcome};
-use quipu_client::{Error, ErrorCode, Record, Result};
+use quipu_client::{Error, ErrorCode, Record, Result, Retry};
 use quipu_worker::{DeadLetterWriter, Failure, Nack};
 use serde::de::DeserializeOwned;
 use serde::{Serialize, Serializer};
@@ -15,6 +15,9 @@ use crate::definition::{TIMER, invalid};
 use crate::event::{ID_HEADER, Scheduled};
 use crate::flow::Flow;
 use crate::history::History;
+use crate::replay::REPEATED;
+use crate::request::{Command, Request};
+use crate::{Item, Verb};
 
 /// How long a task waits if a worker cannot read it or its instance.
 pub(crate) const UNREAD_PAUSE: Duration = Duration::from_secs(5);
@@ -24,6 +27,8 @@ pub(crate) const UNREAD_PAUSE: Duration = Duration::from_secs(5);
 pub struct Task<I = Value> {
     /// The id of the task's event.
     pub id: String,
+    /// The revision of that event, by which [`Flow::report`] finds the task.
+    pub revision: u64,
     /// The id of the instance, `NAME/KEY`.
     pub instance: String,
     /// The key of the instance.
@@ -42,11 +47,13 @@ pub struct Task<I = Value> {
     pub tenant: Option<String>,
     /// The correlation id of the instance's events.
     pub correlation_id: String,
-    /// The same in every attempt, and different for every step, instance and round of undoing.
-    /// Pass it to the target as its idempotency key.
+    /// The same in every attempt, and different for every step, item, instance and round of
+    /// undoing. Pass it to the target as its idempotency key.
     pub effect_key: String,
     /// The input of the instance.
     pub input: I,
+    /// In a step with `for_each`, the item to work on.
+    pub item: Option<Item>,
     /// The steps that have succeeded, in their order, with their outputs.
     #[serde(serialize_with = "as_object")]
     pub outputs: Vec<(String, Value)>,
@@ -63,6 +70,15 @@ pub struct Undo {
     pub effect_key: String,
     /// The step's output, if it succeeded.
     pub output: Option<Value>,
+}
+
+/// How a record has reached a worker.
+#[derive(Clone, Copy)]
+enum Delivery {
+    /// With this count of deliveries, from 1.
+    Number(u32),
+    /// As a copy from a dead letter.
+    Redriven,
 }
 
 fn as_object<S: Serializer>(pairs: &[(String, Value)], serializer: S) -> Result<S::Ok, S::Error> {
@@ -91,7 +107,8 @@ impl<I> Task<I> {
 
 impl Flow {
     /// Returns the task to run for a record from one of [`Self::queues`], or else settles the record:
-    /// it is a timer, is obsolete, or was delivered before. Most programs use [`Self::worker`].
+    /// it is a timer or a request, is obsolete, or was delivered before. Most programs use
+    /// [`Self::worker`].
     ///
     /// # Errors
     /// If the instance cannot be read or changed. The record is then deferred.
@@ -137,32 +154,42 @@ impl Flow {
     /// counts.
     ///
     /// # Errors
-    /// `UNKNOWN_INSTANCE`; `INVALID_FLOW` if the instance has no such task.
+    /// `UNKNOWN_INSTANCE`; `INVALID_FLOW` if `receipt` is not that of the task with this revision.
     pub async fn report(
         &self,
         key: &str,
-        task_id: &str,
+        task: u64,
         receipt: &Receipt,
         outcome: Outcome,
     ) -> Result<()> {
-        let mut history = self.load(key).await?;
-        let tasks = &history.progress.tasks;
-        let task = history
-            .revision_of(task_id)
-            .filter(|revision| {
-                tasks.get(revision).is_some_and(|task| task.scheduled.action != TIMER)
-            })
-            .ok_or_else(|| invalid(format!("{} has no task \"{task_id:.64}\"", self.id(key))))?;
+        self.report_with_pause(key, task, receipt, outcome, None).await
+    }
 
-        let Record { partition, offset, .. } = *history.record(task);
-        self.conclude(&mut history, task, &outcome, None).await?;
+    /// Like [`Self::report`]. After a failure, `pause` replaces the pause before the next attempt.
+    pub async fn report_with_pause(
+        &self,
+        key: &str,
+        task: u64,
+        receipt: &Receipt,
+        outcome: Outcome,
+        pause: Option<Duration>,
+    ) -> Result<()> {
+        let mut history = self.load_cached(key).await.inspect_err(|error| {
+            if is_expired(error) {
+                self.log_lost_result(key, task, error);
+            }
+        })?;
 
-        // Ack only if `receipt` is for the task's own record. Otherwise it is for a redriven copy,
-        // or the caller has passed the receipt of another task, which an ack would lose. Nack that
-        // record, so that its next receiver decides from the history.
-        let is_task_record = (partition, offset) == (receipt.partition, receipt.offset);
-        let settlement = if is_task_record { receipt.ack() } else { receipt.nack() };
-        if let Err(error) = Box::pin(self.client().queues().settle_one(settlement)).await {
+        let is_action =
+            history.progress.tasks.get(&task).is_some_and(|it| it.scheduled.action != TIMER);
+        // An ack with the receipt of another task would lose that task.
+        let position = history.get(task).map(|it| (it.partition, it.offset));
+        if !is_action || position != Some((receipt.partition, receipt.offset)) {
+            return Err(invalid(format!("{} has no task {task} with this receipt", self.id(key))));
+        }
+
+        self.conclude(&mut history, task, &outcome, pause).await?;
+        if let Err(error) = Box::pin(self.client().queues().settle_one(receipt.ack())).await {
             tracing::debug!(%error, "the result is stored, and the next receiver acks the task");
         }
         Ok(())
@@ -174,30 +201,66 @@ impl Flow {
         record: &Record,
         deliveries: u32,
     ) -> Result<Option<(History, u64)>> {
-        let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
-        let mut history = match self.load(&key).await {
-            Err(error) if error.code() == Some(ErrorCode::StreamDeleted) => return Ok(None),
-            Err(error) => return Err(error),
-            Ok(history) => history,
+        let delivery =
+            if record.is_copy() { Delivery::Redriven } else { Delivery::Number(deliveries) };
+        // Any reader can forge a dead letter, so the content of a copy is not trusted.
+        let Some(record) = self.call(self.client().streams().original(record)).await? else {
+            let text = format!("the copy names no event that {} still has", self.store());
+            return Err(Error::local(ErrorCode::HistoryTruncated, text));
         };
 
-        let task = record
-            .header_text(ID_HEADER)
-            .and_then(|id| history.revision_of(id))
-            .ok_or_else(|| {
-                let text = format!("the task is not in the history of {}", self.id(&key));
-                Error::local(ErrorCode::HistoryTruncated, text)
-            })?;
+        let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
+        match Box::pin(self.deliver(&key, &record, delivery)).await {
+            Err(error) if error.code() == Some(ErrorCode::StreamExpired) => {
+                self.log_lost_result(&key, record.revision().unwrap_or(0), &error);
+                Ok(None)
+            }
+            Err(error) if is_expired(&error) => Ok(None),
+            Err(error) if error.retry() == Retry::Never => {
+                let is_ended = Box::pin(self.deliver_at_head(&key, &record)).await?;
+                if is_ended { Ok(None) } else { Err(error) }
+            }
+            result => result,
+        }
+    }
 
-        let disposition = self
-            .change(&mut history, None, |_, decision| Ok(decision.deliver(task, deliveries)))
-            .await?;
+    async fn deliver(
+        &self,
+        key: &str,
+        record: &Record,
+        delivery: Delivery,
+    ) -> Result<Option<(History, u64)>> {
+        let mut history = self.load_cached(key).await?;
+        let Some(task) = history.revision_of(record) else { return Ok(None) };
+        let due = history.progress.tasks.get(&task).and_then(|it| it.scheduled.due);
+        let deliveries = match delivery {
+            Delivery::Number(number) => number,
+            // A copy must not shorten a timer or a pause.
+            Delivery::Redriven if due > Some(history.now()) => return Ok(None),
+            // The original may have run, so a copy is never a first delivery.
+            Delivery::Redriven => REPEATED,
+        };
+
+        let disposition = self.decide_delivery(&mut history, task, deliveries).await?;
         let step =
             history.progress.tasks.get(&task).and_then(|task| task.scheduled.step.as_deref());
         if disposition == Disposition::Ack || history.progress.step_index(step).is_none() {
             return Ok(None);
         }
         Ok(Some((history, task)))
+    }
+
+    /// Handles a record of an instance for which no decision can be made or stored. Returns whether
+    /// the instance has ended.
+    async fn deliver_at_head(&self, key: &str, record: &Record) -> Result<bool> {
+        let command = Request::of(record).and_then(|it| it.command.ok());
+        if let Some(Command::Verb(Verb::Terminate { reason })) = command
+            && let Some(request) = record.revision()
+        {
+            self.terminate_at_head(key, reason.as_deref(), request).await?;
+            return Ok(true);
+        }
+        Ok(self.head(key).await?.is_some_and(|(_, label)| !label.phase.is_open()))
     }
 
     /// Stores the result of a task, with the events that follow from it.
@@ -208,11 +271,36 @@ impl Flow {
         outcome: &Outcome,
         pause: Option<Duration>,
     ) -> Result<()> {
-        self.change(history, None, |_, decision| {
-            decision.report(task, outcome.clone(), pause);
-            Ok(())
-        })
-        .await
+        let outcome = self.outcome_of_all_runs(history, task, outcome).await?;
+        let mut result =
+            self.change(history, |_, decision| decision.report(task, outcome.clone(), pause)).await;
+        if let Err(error) = &result
+            && is_refused(error)
+        {
+            // Another attempt would repeat the effect, and its result would be refused too.
+            let error = format!("the result cannot be stored: {error}");
+            let unknown = Outcome::Unknown { error, is_final: true };
+            result = self
+                .change(history, |_, decision| decision.report(task, unknown.clone(), None))
+                .await;
+        }
+
+        match result {
+            Err(error) if is_expired(&error) => {
+                self.log_lost_result(&history.key, task, &error);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn log_lost_result(&self, key: &str, task: u64, error: &Error) {
+        tracing::error!(
+            instance = self.id(key),
+            task,
+            %error,
+            "a result is too late to be stored: check its effect, and undo it by hand"
+        );
     }
 
     /// Describes a task that [`Self::begin`] has returned.
@@ -223,19 +311,21 @@ impl Flow {
         let index = progress.step_index(step.as_deref()).expect("`begin` has checked it");
         let status = &progress.steps[index].status;
         let id = |revision| history.record(revision).header_text(ID_HEADER).unwrap_or_default();
-        // The id of the first event is unique to this instance, even if its key is used again.
-        let step_effect_key = format!("{}:{}", id(1), status.id);
-        let steps = (0..progress.steps.len()).map(|it| progress.step_definition(it));
+        let start = progress.start_revision.expect("an instance with steps has started");
+        // No sender chooses the id of `FlowStarted`, and it differs if the key is used again.
+        let step_effect_key = format!("{}:{}", id(start), status.id);
+        let steps = progress.definition.leaves();
 
         Task {
             id: id(revision).to_owned(),
+            revision,
             instance: self.id(&history.key),
             key: history.key.clone(),
             version: progress.version,
             step: status.id.clone(),
             action,
             attempt,
-            timeout_ms: progress.step_definition(index).timeout_ms(),
+            timeout_ms: progress.timeout_ms(revision),
             tenant: history.tenant.clone(),
             correlation_id: history.context.correlation_id().unwrap_or_default().to_owned(),
             effect_key: if round == 0 {
@@ -244,6 +334,7 @@ impl Flow {
                 format!("{step_effect_key}:undo:{round}")
             },
             input,
+            item: progress.steps[index].item.clone(),
             outputs: progress.outputs().collect(),
             signal_steps: steps.filter(|it| it.signal.is_some()).map(|it| it.id.clone()).collect(),
             undo: (round > 0)
@@ -252,8 +343,19 @@ impl Flow {
     }
 }
 
-/// Whether the history of a task is missing, so that no worker can ever run it.
+/// Whether the definition of a task or the original of a copy is missing, so that no worker can
+/// ever run it.
 pub(crate) fn is_orphaned(error: &Error) -> bool {
-    use ErrorCode::{HistoryTruncated, InvalidStream, UnknownInstance};
-    matches!(error.code(), Some(HistoryTruncated | UnknownInstance | InvalidStream))
+    error.code() == Some(ErrorCode::HistoryTruncated)
+}
+
+/// Whether the instance is removed, or soon will be. Only a finished instance can be.
+fn is_expired(error: &Error) -> bool {
+    use ErrorCode::{StreamDeleted, StreamExpired, UnknownInstance};
+    matches!(error.code(), Some(StreamDeleted | StreamExpired | UnknownInstance))
+}
+
+/// Whether an append may have failed because of its content, so that a repetition is useless.
+fn is_refused(error: &Error) -> bool {
+    error.retry() == Retry::Never && !error.is_denied() && !is_expired(error)
 }

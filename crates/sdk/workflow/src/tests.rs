@@ -2,6 +2,8 @@
 
 mod crashes;
 mod deployments;
+mod lists;
+mod requests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +17,10 @@ use quipu_worker::DeadLetterWriter;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::FlowState::{Compensated, CompensationFailed, Completed, Failed, Terminated};
-use crate::definition::TIMER;
-use crate::event::ID_HEADER;
-use crate::flow::CONFLICT_PAUSE;
-use crate::history::MissingDefinition;
+use crate::FlowState::{Compensated, CompensationFailed, Completed, Paused, Terminated};
+use crate::cache::Cache;
+use crate::definition::{REQUEST, TIMER};
+use crate::role::Role;
 use crate::{Filter, Flow, FlowState, Nack, Outcome, Running, State, Task, Verb, WaitReason};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -52,12 +53,22 @@ async fn scripted(task: Task, State(test): State<Test>) -> Result<Value, Nack> {
 }
 
 impl Test {
-    /// Applies a definition, and starts an instance with the key `1`.
-    async fn start(definition: &str, input: Value) -> Result<Self> {
+    async fn apply(definition: &str) -> Result<Self> {
         let flow = Flow::new(&Bus::memory("test").topic_prefix("north"), "f");
         flow.apply(&format!("flow: f\n{definition}")).await?;
-        flow.start(&input).key("1").tenant("north").await?;
         Ok(Self { flow, calls: Arc::default() })
+    }
+
+    /// Applies a definition, and starts an instance with the key `1`.
+    async fn start(definition: &str, input: Value) -> Result<Self> {
+        let test = Self::apply(definition).await?;
+        test.flow.start(&input).key("1").tenant("north").await?;
+        Ok(test)
+    }
+
+    /// The memory broker has no logins, so this only selects the calls that commands make.
+    fn act_as(&self, role: Role) {
+        *self.flow.0.role.lock() = Some(role);
     }
 
     fn work(&self, actions: impl IntoIterator<Item = impl AsRef<str>>) -> Running {
@@ -92,9 +103,14 @@ impl Test {
         Ok(self.flow.get(key).await?.waits[0].reason)
     }
 
+    /// The number of unsettled tasks, without requests.
     async fn unsettled(&self) -> Result<u64> {
         let queues = self.flow.client().queues().describe(None, None).await?;
-        Ok(queues.iter().map(|it| it.unsettled()).sum())
+        Ok(queues
+            .iter()
+            .filter(|it| !it.queue.name.ends_with(REQUEST))
+            .map(|it| it.unsettled())
+            .sum())
     }
 }
 
@@ -104,18 +120,15 @@ fn code<T>(result: quipu_client::Result<T>) -> Option<ErrorCode> {
 
 #[tokio::test(start_paused = true)]
 async fn the_results_of_a_step_decide_what_is_undone() -> Result<()> {
-    let (always, never) = ("compensate_failed_step: true", "compensate_failed_step: false");
     for (option, results, state, calls) in [
         ("", "fail", Completed, "a b c c d"),
         ("", "defer defer hang", Completed, "a b c c c c d"),
-        ("", "fail fail", Compensated, "a b c c un-b un-a"),
+        ("", "fail fail", Compensated, "a b c c un-c un-b un-a"),
         ("", "final", Compensated, "a b c un-b un-a"),
-        ("", "hang fail", Compensated, "a b c c un-c un-b un-a"),
-        ("", "panic fail", Compensated, "a b c c un-c un-b un-a"),
+        ("", "hang final", Compensated, "a b c c un-c un-b un-a"),
+        ("", "panic final", Compensated, "a b c c un-c un-b un-a"),
         ("", "large", Compensated, "a b c un-c un-b un-a"),
-        (always, "final", Compensated, "a b c un-c un-b un-a"),
-        (never, "hang hang", Compensated, "a b c c un-b un-a"),
-        ("compensation: false", "final", Failed, "a b c"),
+        ("compensation: false", "final", Paused, "a b c"),
         ("deadline: 1h", "tomorrow", Compensated, "a b c un-c un-b un-a"),
         ("deadline: 2d", "tomorrow", Completed, "a b c c d"),
     ] {
@@ -128,26 +141,44 @@ async fn the_results_of_a_step_decide_what_is_undone() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_pauses_between_repeated_conflicts() -> Result<()> {
-    let test = Test::start(STEPS, json!({})).await?;
-    let mut history = test.flow.load("1").await?;
-    // An append of two events, of which only one has a used id, has a conflict every time.
-    let used_id = history.record(1).header_text(ID_HEADER).unwrap().to_owned();
+async fn concurrent_items_all_store_their_results() -> Result<()> {
+    let items = Vec::from_iter(0..30_u32);
+    let flow = Test::start(
+        "steps: [{id: a, for_each: input, action: a, compensation: none}]",
+        json!(items),
+    )
+    .await?
+    .flow;
+    let echo = |task: Task| async move { Ok::<_, Nack>(task.item.unwrap().value) };
+    let _worker = flow.worker().action("a", echo).start();
 
-    let times = Mutex::new(Vec::new());
-    let change = test.flow.change(&mut history, Some(&used_id), |_, decision| {
-        let mut times = times.lock();
-        times.push(Instant::now());
-        if times.len() < 3 {
-            decision.apply_verb("f/1", &Verb::Terminate { reason: None })?;
-            decision.events.extend_from_within(..);
-        }
-        Ok(())
-    });
-    Box::pin(change).await?;
+    let instance = flow.finished("1").await?;
+    assert_eq!(instance.steps[0].output, Some(json!(items)));
+    assert!(instance.steps[1..].iter().all(|it| it.attempts == 1), "{instance:#?}");
+    Ok(())
+}
 
-    let times = times.into_inner();
-    assert!(times[2] - times[1] >= CONFLICT_PAUSE / 2, "{times:?}");
+#[tokio::test(start_paused = true)]
+async fn handles_share_the_bound_of_their_caches_but_no_history() -> Result<()> {
+    let mut history = Test::start(STEPS, json!({})).await?.flow.load("1").await?;
+    history.records[0].value = None;
+    // This counts as a little more than half of the bound.
+    history.records = vec![history.records[0].clone(); 8_200];
+
+    let caches = [Cache::new(), Cache::new()];
+    for (cache, expected) in caches.iter().zip([[true, false], [false, true]]) {
+        cache.put(&history);
+        assert_eq!(caches.each_ref().map(|it| it.get("1").is_some()), expected);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_history_is_not_continued_with_another_instance_of_its_key() -> Result<()> {
+    let mut earlier = Test::start(STEPS, json!(1)).await?.flow.load("1").await?;
+    let flow = Test::start(STEPS, json!(2)).await?.flow;
+    assert_eq!(code(flow.catch_up(&mut earlier).await), Some(ErrorCode::UnknownInstance));
+    assert_eq!(flow.load_after("1", Some(earlier)).await?.progress.input, json!(2));
     Ok(())
 }
 
@@ -169,20 +200,16 @@ async fn attempts_share_a_key_and_an_undo_gets_that_key_and_the_output() -> Resu
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_compensation_is_reported_daily_until_an_operator_acts() -> Result<()> {
+async fn a_failed_compensation_waits_until_an_operator_acts() -> Result<()> {
     for (verb, state, calls) in [
         (Verb::Retry, Compensated, "a b c un-b un-b un-b un-b un-a"),
-        (Verb::Skip, Compensated, "a b c un-b un-b un-a"),
+        (Verb::Skip { output: None }, Compensated, "a b c un-b un-b un-a"),
         (Verb::Terminate { reason: None }, Terminated, "a b c un-b un-b"),
     ] {
-        let input = json!({ "c": ["final"], "un-b": ["fail", "fail", "fail"] });
+        let input = json!({ "c": ["final"], "un-b": ["fail", "final", "fail"] });
         let test = Test::start(STEPS, input).await?;
         test.ends(CompensationFailed, "a b c un-b un-b").await?;
         assert_eq!(test.flow.get("1").await?.steps[1].undo_attempts, 2);
-        let _timers = test.work(["a"]);
-        sleep(DAY * 5 / 2).await;
-        let history = test.flow.get("1").await?.history;
-        assert_eq!(history.iter().filter(|it| it.event.name() == "CompensationFailed").count(), 3);
         assert_eq!(test.reason("1").await?, WaitReason::Operator);
         assert_eq!(code(test.flow.cancel("1").await), Some(ErrorCode::WrongFlowState));
         for _ in 0..2 {
@@ -206,27 +233,9 @@ async fn an_instance_without_its_definition_is_shown_and_can_only_be_terminated(
     let instance = flow.get_even_if_undefined("1").await?;
     assert_eq!(instance.verbs, ["terminate"]);
     assert!(instance.error.unwrap().contains("definition was deleted"));
-    assert_eq!(flow.terminate("1").await?, Terminated);
+    assert_eq!(flow.terminate("1").await?.state, Some(Terminated));
     let unknown = Flow::new(&bus, "g").get_even_if_undefined("1").await;
     assert_eq!(code(unknown), Some(ErrorCode::UnknownFlow));
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_instance_without_its_definition_is_terminated_after_a_conflict() -> Result<()> {
-    let bus = Bus::memory("test");
-    let with_cached_definition = Flow::new(&bus, "f");
-    with_cached_definition.apply(&format!("flow: f\n{STEPS}")).await?;
-    with_cached_definition.start(&json!({})).key("1").await?;
-    bus.client().admin().delete_topic("flow.f.definition").await?;
-
-    let flow = Flow::new(&bus, "f");
-    let mut stale_history = flow.load_with("1", MissingDefinition::Accept).await?;
-    with_cached_definition.cancel("1").await?;
-    let verb = Verb::Terminate { reason: None };
-    flow.change(&mut stale_history, None, |_, decision| decision.apply_verb("f/1", &verb)).await?;
-
-    assert_eq!(flow.load("1").await?.progress.state, Terminated);
     Ok(())
 }
 
@@ -234,10 +243,11 @@ async fn an_instance_without_its_definition_is_terminated_after_a_conflict() -> 
 async fn a_late_success_is_undone_again_with_a_new_key() -> Result<()> {
     let test = Test::start(STEPS, json!({})).await?;
     let (task, receipt) = test.take("a").await?;
-    test.flow.cancel("1").await?;
+    assert_eq!(test.flow.cancel("1").await?.state, Some(FlowState::Stopping));
+    test.flow.undo("1").await?;
     test.ends(Compensated, "un-a").await?;
     for _ in 0..2 {
-        test.flow.report("1", &task.id, &receipt, Outcome::Succeeded(json!(7))).await?;
+        test.flow.report("1", task.revision, &receipt, Outcome::Succeeded(json!(7))).await?;
         test.ends(Compensated, "un-a un-a").await?;
     }
     let [early, late] = test.calls.lock().clone().try_into().unwrap();
@@ -263,6 +273,22 @@ async fn an_instance_says_why_it_waits_and_a_day_without_workers_uses_no_attempt
     assert_eq!(test.reason("1").await?, WaitReason::Lost);
     queues.reset(flow.store(), &flow.queue("a"), Start::Earliest).await?;
     test.ends(Completed, "a").await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_does_not_hide_the_attempt_of_a_crashed_worker() -> Result<()> {
+    for (is_cancelled, calls) in [(true, "un-a"), (false, "a un-a")] {
+        let test = Test::start(STEPS, json!({ "a": ["final"] })).await?;
+        let flow = &test.flow;
+        test.take("a").await?;
+        sleep(DAY).await;
+        flow.client().queues().reset(flow.store(), &flow.queue("a"), Start::Earliest).await?;
+        if is_cancelled {
+            flow.cancel("1").await?;
+        }
+        test.ends(Compensated, calls).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(start_paused = true)]
@@ -316,12 +342,12 @@ async fn a_time_limit_holds_before_its_timer_is_delivered() -> Result<()> {
     let test = Test::start(action, json!({})).await?;
     sleep(late).await;
     assert_eq!(test.prepare(&test.receive("a").await?).await?, None);
-    test.ends(Compensated, "un-a").await?;
+    test.ends(Compensated, "").await?;
 
     let test = Test::start(action, json!({})).await?;
     let (task, receipt) = test.take("a").await?;
     sleep(late).await;
-    test.flow.report("1", &task.id, &receipt, Outcome::Succeeded(json!(7))).await?;
+    test.flow.report("1", task.revision, &receipt, Outcome::Succeeded(json!(7))).await?;
     test.ends(Compensated, "un-a").await?;
 
     for steps in [
@@ -354,13 +380,16 @@ async fn undoing_starts_when_all_parallel_steps_have_ended() -> Result<()> {
   parallel: [{id: a, action: a, compensation: un-a}, {id: b, action: b, compensation: un-b}]
 - {id: c, action: c}";
     let failed = Outcome::Failed { error: "no".to_owned(), is_final: true };
-    for (outcome, state, calls) in
-        [(failed, Compensated, "a un-a"), (Outcome::Succeeded(json!(1)), Completed, "a c")]
-    {
+    for (outcome, between, state, calls) in [
+        (failed, FlowState::Stopping, Compensated, "un-a"),
+        (Outcome::Succeeded(json!(1)), FlowState::Running, Completed, "c"),
+    ] {
         let test = Test::start(steps, json!({})).await?;
+        let (slow, slow_receipt) = test.take("a").await?;
         let (task, receipt) = test.take("b").await?;
-        test.flow.report("1", &task.id, &receipt, outcome).await?;
-        assert_eq!(test.flow.get("1").await?.state, FlowState::Running);
+        test.flow.report("1", task.revision, &receipt, outcome).await?;
+        assert_eq!(test.flow.get("1").await?.state, between);
+        test.flow.report("1", slow.revision, &slow_receipt, Outcome::Succeeded(json!(2))).await?;
         test.ends(state, calls).await?;
     }
     Ok(())
@@ -375,7 +404,10 @@ async fn a_repeated_start_and_bad_requests_have_no_effect() -> Result<()> {
     assert_eq!(code(flow.start(&2).key("1").tenant("north").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("1").tenant("south").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("f/2").await), Some(InvalidFlow));
-    for data in [json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))] {
+    let unreadable = json!([{ "$serde_json::private::RawValue": 1 }]);
+    for data in
+        [unreadable, json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))]
+    {
         assert_eq!(code(flow.start(&data).key("2").await), Some(InvalidFlow));
         assert_eq!(code(flow.signal("1", "go", data).await), Some(InvalidFlow));
     }
@@ -385,29 +417,6 @@ async fn a_repeated_start_and_bad_requests_have_no_effect() -> Result<()> {
     assert_eq!(flow.get("1").await?.history.len(), 2);
     for count in 1..=101 {
         assert_eq!(code(flow.signal("1", "go", ()).await), (count > 100).then_some(InvalidFlow));
-    }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_listing_selects_by_the_last_event() -> Result<()> {
-    let test = Test::start("steps: [{id: a, signal: go, timeout: 9d}]", json!({})).await?;
-    for key in ["2", "3"] {
-        sleep(DAY).await;
-        test.flow.start(&()).key(key).await?;
-    }
-    sleep(DAY).await;
-    test.flow.signal("2", "go", ()).await?;
-    let all = Filter::default();
-    for (filter, keys) in [
-        (all, "231"),
-        (Filter { is_unfinished: true, ..all }, "31"),
-        (Filter { state: Some(Completed), ..all }, "2"),
-        (Filter { limit: 2, ..all }, "23"),
-    ] {
-        let listing = test.flow.list(filter).await?;
-        assert_eq!(String::from_iter(listing.instances.into_iter().map(|it| it.key)), keys);
-        assert_eq!(listing.is_truncated, filter.limit == 2);
     }
     Ok(())
 }

@@ -7,16 +7,18 @@ use quipu_client::queue::{DUE_HEADER, Handling, QueueDescription, QueueEntryStat
 use quipu_client::{Record, Result, TimestampMs};
 use serde::Serialize;
 
-use crate::definition::TIMER;
+use crate::definition::{REQUEST, TIMER};
 use crate::event::{Purpose, Scheduled};
 use crate::flow::Flow;
 use crate::history::History;
+use crate::progress::Progress;
+use crate::state::FlowState;
 
 /// The milliseconds without a poll after which a queue counts as having no worker, unless a worker
 /// holds a lock.
 const IDLE_MS_MAX: u64 = 2_000;
 
-/// A task that an instance waits for.
+/// A task, a request or an operator that an instance waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Wait {
     /// Its step, unless it is a timer of the whole instance.
@@ -49,7 +51,7 @@ pub enum WaitReason {
     NotDue,
     /// Its step waits for a signal.
     Signal,
-    /// A compensation has failed.
+    /// A step or a compensation has failed.
     Operator,
     /// Its queue has reached the limit of waiting records.
     QueueFull,
@@ -67,27 +69,38 @@ impl fmt::Display for WaitReason {
 
 impl Flow {
     pub(crate) async fn waits(&self, history: &History) -> Vec<Wait> {
-        join_all(history.progress.awaited_tasks().into_iter().map(|it| self.wait(history, it)))
-            .await
+        let progress = &history.progress;
+        if progress.state.is_finished() {
+            return Vec::new();
+        }
+
+        let mut waits = Vec::from_iter(wait_for_operator(progress));
+        // A worker answers all open requests together, so the oldest explains the others.
+        if let Some(&request) = progress.requests.keys().next() {
+            let (reason, message) = self.explain(REQUEST, history.record(request)).await;
+            let action = REQUEST.to_owned();
+            waits.push(Wait { step: None, action, reason, until: None, message });
+        }
+        let tasks = progress.awaited_tasks();
+        waits.extend(join_all(tasks.into_iter().map(|it| self.wait(history, it))).await);
+        waits
+    }
+
+    async fn explain(&self, action: &str, task: &Record) -> (WaitReason, String) {
+        match Box::pin(self.find_in_queue(action, task)).await {
+            Ok(explanation) => explanation,
+            Err(error) => (WaitReason::Unknown, format!("cannot check the task: {error}")),
+        }
     }
 
     async fn wait(&self, history: &History, task: u64) -> Wait {
         let progress = &history.progress;
         let Scheduled { action, purpose, step, attempt, due, .. } =
             progress.tasks[&task].scheduled.clone();
-        let until = due.filter(|due| *due > history.now() && purpose != Purpose::Reminder);
+        let until = due.filter(|due| *due > history.now());
         let (reason, message) = match purpose {
-            Purpose::Reminder => {
-                let text = "a compensation has failed: fix the cause and retry, or undo the step by hand and skip";
-                (WaitReason::Operator, text.to_owned())
-            }
-            _ if until.is_none() => {
-                match Box::pin(self.find_in_queue(&action, history.record(task))).await {
-                    Ok(explanation) => explanation,
-                    Err(error) => (WaitReason::Unknown, format!("cannot check the task: {error}")),
-                }
-            }
-            Purpose::Run | Purpose::Undo => {
+            _ if until.is_none() => self.explain(&action, history.record(task)).await,
+            Purpose::Run | Purpose::Undo | Purpose::Wake => {
                 (WaitReason::NotDue, format!("attempt {attempt} of {action} is not due yet"))
             }
             Purpose::Sleep => (WaitReason::NotDue, "the step sleeps".to_owned()),
@@ -102,19 +115,17 @@ impl Flow {
         Wait { step, action, reason, until, message }
     }
 
-    /// Whether the caller may not describe `queue`, or with `None` at least one queue of the flow.
-    /// Checking this first avoids a denial in the audit log.
-    pub(crate) async fn is_queue_hidden(&self, queue: Option<&str>) -> Result<bool> {
-        let queues = self.client().queues().list(Some(self.store()), queue).await?;
-        let prefix = self.queue_prefix();
-        Ok(queues.iter().any(|it| it.is_state_hidden && it.name.starts_with(prefix)))
+    /// Whether the caller may not describe `queue`. Asking avoids a denial in the audit log.
+    async fn is_queue_hidden(&self, queue: &str) -> Result<bool> {
+        let queues = self.client().queues().list(Some(self.store()), Some(queue)).await?;
+        Ok(queues.iter().any(|it| it.is_state_hidden))
     }
 
     async fn find_in_queue(&self, action: &str, task: &Record) -> Result<(WaitReason, String)> {
         let queues = self.client().queues();
         let store = self.store();
         let name = self.queue(action);
-        if self.is_queue_hidden(Some(&name)).await? {
+        if self.is_queue_hidden(&name).await? {
             let text =
                 format!("{action} has no result yet; seeing why needs the permission join:{name}");
             return Ok((WaitReason::Unknown, text));
@@ -135,12 +146,9 @@ impl Flow {
         if queues.handling(&description.queue, task.partition, task.offset).await?
             != Handling::Pending
         {
-            let text = format!(
-                "the task has left its queue without a result: deliver it again with \
-                 `quipu queue reset {name} --topic {store} --to start`; if it was dropped, delete \
-                 that queue and restart a worker"
-            );
-            return Ok((WaitReason::Lost, text));
+            let text = "the task has left its queue without a result: once the instance is \
+                        overdue, schedule it again with `quipu flow retry`";
+            return Ok((WaitReason::Lost, text.to_owned()));
         }
 
         match explain_unsettled(&description, action, task) {
@@ -156,13 +164,39 @@ impl Flow {
                 "no worker polls for {action}, which version {version} no longer has, but this \
                  instance keeps its version: add the action to a worker again"
             ),
-            _ if action == TIMER => {
-                "a timer is due, but no worker polls: start any worker of the flow".to_owned()
+            _ if action == TIMER || action == REQUEST => {
+                format!("a {action} is due, but no worker polls: start any worker of the flow")
             }
             _ => format!("no worker polls for {action}: start one that has this action"),
         };
         (WaitReason::NoWorker, text)
     }
+}
+
+/// What an operator must do, if the instance is stuck.
+fn wait_for_operator(progress: &Progress) -> Option<Wait> {
+    let index = progress.failed_step().filter(|_| progress.state.is_stuck())?;
+    let step = &progress.steps[index];
+    let definition = progress.step_definition(index);
+    let is_paused = progress.state == FlowState::Paused;
+    let policy = if is_paused { definition.run_policy() } else { definition.undo_policy() };
+
+    let message = if is_paused && step.is_in_doubt() {
+        "the step may have had its effect: retry it, or check its target, and then skip or undo"
+    } else if is_paused {
+        "the step has failed: fix the cause and retry, do the step by hand and skip, or undo"
+    } else if policy.is_some() {
+        "a compensation has failed: fix the cause and retry, or undo the step by hand and skip"
+    } else {
+        "the step has a late result and no compensation: undo it by hand and skip"
+    };
+    Some(Wait {
+        step: Some(step.status.id.clone()),
+        action: policy.map_or("", |it| it.action).to_owned(),
+        reason: WaitReason::Operator,
+        until: None,
+        message: message.to_owned(),
+    })
 }
 
 /// Why an unsettled task waits, unless its queue has no worker.

@@ -22,9 +22,8 @@ use tokio::time::timeout;
 use tracing::Instrument;
 
 use crate::decide::Outcome;
-use crate::definition::{DAY_MS, TIMER, invalid};
-use crate::event::task_type;
-use crate::flow::Flow;
+use crate::definition::{DAY_MS, invalid};
+use crate::flow::{BUILT_IN, Flow, delivered_type};
 use crate::history::History;
 use crate::metrics;
 use crate::task::{Task, UNREAD_PAUSE, is_orphaned};
@@ -83,7 +82,8 @@ fn state<T: Clone + 'static>(all: &States) -> Result<T> {
     })
 }
 
-/// Runs some or all actions of a flow, and its timers. Any number of workers can share an action.
+/// Runs some or all actions of a flow, its timers and its requests. Any number of workers can
+/// share an action.
 #[must_use = "call run() or start()"]
 pub struct FlowWorker {
     flow: Flow,
@@ -128,9 +128,10 @@ impl FlowWorker {
 
     /// Adds an action or a compensation.
     ///
-    /// An error uses an attempt, and declares that the action had no effect. [`Nack::dead_letter`]
-    /// fails the step immediately, and [`Nack::defer`] uses no attempt. After a panic or the step's
-    /// timeout, which drops the future, the effect is unknown.
+    /// Only two errors declare that the action had no effect: [`Nack::dead_letter`] fails the step
+    /// immediately, and [`Nack::defer`] uses no attempt. After any other error, a panic, or the
+    /// step's timeout, which drops the future, the effect is unknown. If the step then fails, it is
+    /// undone too.
     pub fn action<I, S, A: Action<I, S>>(mut self, name: &str, action: A) -> Self
     where
         I: DeserializeOwned + Send + 'static,
@@ -189,10 +190,12 @@ impl FlowWorker {
         working.await
     }
 
-    async fn work(self, stopping: &watch::Sender<bool>) -> Result<()> {
-        // `Flow::begin` handles a timer completely, so its action has nothing to do.
-        let this = self.action(TIMER, |_: Task| async { Ok(()) });
-        let Self { flow, states, actions, concurrency } = this;
+    async fn work(mut self, stopping: &watch::Sender<bool>) -> Result<()> {
+        for name in BUILT_IN {
+            // `Flow::begin` handles these records completely, so the action has nothing to do.
+            self = self.action(name, |_: Task| async { Ok(()) });
+        }
+        let Self { flow, states, actions, concurrency } = self;
 
         let stopped = || async { drop(stopping.subscribe().wait_for(|it| *it).await) };
         let versions = loop {
@@ -231,7 +234,7 @@ impl FlowWorker {
                 .processing_timeout(Duration::from_millis(DAY_MS));
             let worker = Worker::new(queue)
                 .for_flow()
-                .types([task_type(&name)])
+                .types([delivered_type(&name)])
                 .retries(Retries::unlimited());
 
             workers.push(async move {
@@ -299,7 +302,7 @@ impl Flow {
             (Err(error), _) => (Outcome::Failed { error, is_final: false }, None),
         };
 
-        if let Outcome::Failed { error, .. } | Outcome::Unknown { error } = &outcome {
+        if let Outcome::Failed { error, .. } | Outcome::Unknown { error, .. } = &outcome {
             let instance = self.id(&history.key);
             let task = &history.progress.tasks[&revision].scheduled;
             tracing::warn!(
@@ -342,10 +345,12 @@ async fn run_action<I>(
     let span = tracing::info_span!("task", instance = task.instance, action = task.action);
     let tenant = task.tenant.clone();
     let limit_ms = task.timeout_ms;
-    let in_scope = handled::scope(tenant, async { call(task).await }).instrument(span);
+    let effect_key = task.effect_key.clone();
+    let cause = move || effect_key.clone();
+    let in_scope = handled::scope(tenant, cause, async { call(task).await }).instrument(span);
     let running = AssertUnwindSafe(in_scope).catch_unwind();
 
-    let unknown = |error: String| (Outcome::Unknown { error }, None);
+    let unknown = |error: String| (Outcome::Unknown { error, is_final: false }, None);
     let Ok(unwind_result) = timeout(Duration::from_millis(limit_ms), running).await else {
         let limit = print_duration(limit_ms);
         return Ok(unknown(format!("the action did not finish within {limit}")));
@@ -360,9 +365,16 @@ async fn run_action<I>(
 
     match action_result {
         Ok(Ok(output)) => Ok((Outcome::Succeeded(output), None)),
-        Ok(Err(error)) => Ok(unknown(format!("the output is not JSON: {error}"))),
-        Err(nack) if nack.is_failure() => {
-            let outcome = Outcome::Failed { error: nack.to_string(), is_final: nack.is_final() };
+        Ok(Err(error)) => {
+            let error = format!("the output is not JSON: {error}");
+            Ok((Outcome::Unknown { error, is_final: true }, None))
+        }
+        Err(nack) if nack.is_final() => {
+            Ok((Outcome::Failed { error: nack.to_string(), is_final: true }, None))
+        }
+        // An open breaker may have stopped the action after an earlier call had its effect.
+        Err(nack) if !nack.is_deferral() => {
+            let outcome = Outcome::Unknown { error: nack.to_string(), is_final: false };
             Ok((outcome, nack.retry_pause()))
         }
         Err(deferral) => Err(deferral),

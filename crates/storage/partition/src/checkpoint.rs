@@ -222,9 +222,11 @@ impl PartitionCheckpoint {
         Arc::clone(&self.transactions)
     }
 
-    /// See [`Queues::rename`].
-    pub fn rename_queues(&mut self, new_id: impl Fn(QueueId) -> QueueId) {
-        Arc::make_mut(&mut self.queues).rename(new_id);
+    /// See [`Queues::rename`] and [`Queues::mark_restored`].
+    pub fn restore_queues(&mut self, new_id: impl Fn(QueueId) -> QueueId) {
+        let queues = Arc::make_mut(&mut self.queues);
+        queues.rename(new_id);
+        queues.mark_restored(self.progress);
     }
 
     /// Moves the end past `count` offsets without records. The result names no segment file.

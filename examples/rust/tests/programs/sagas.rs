@@ -1,12 +1,14 @@
-//! Every admission ends, although workers and nodes are killed.
+//! Every admission ends, although workers and nodes are killed, and a subscription is repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use quipu_events::Bus;
 use quipu_testkit::Cluster;
-use quipu_workflow::Flow;
+use quipu_workflow::{Flow, FlowState, Verb};
+use tokio::time::timeout;
 
+use crate::WAIT;
 use crate::program::Program;
 
 const DONE: &str = "check_beds create_admission assign_bed notify_ward_staff";
@@ -46,4 +48,21 @@ async fn an_admission_continues_after_its_worker_and_its_leader_are_killed() -> 
     let output = worker.output()?;
     assert_eq!(["P-1", "P-2"].map(|it| effects(&output)[it].join(" ")), [DONE, UNDONE]);
     Ok(())
+}
+
+#[tokio::test]
+async fn a_subscription_continues_after_an_operator_has_repaired_its_payment() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let flow = Flow::new(&Bus::new(cluster.client().await?), "subscription");
+    flow.apply(include_str!("../../subscription.yaml")).await?;
+    let mut worker = Program::start(&cluster.url(), "subscription")?;
+
+    let month = [("customer", "C-7"), ("card", "expired"), ("due", "2020-01-15T09:00:00Z")];
+    let id = flow.start(&BTreeMap::from(month)).await?;
+    assert_eq!(timeout(WAIT, flow.finished(&id)).await??.state, FlowState::Paused);
+
+    flow.send(&id, Verb::Skip { output: Some("transfer-88".into()) }, None).await?;
+    worker.prints("paid with transfer-88; next is subscription/C-7.2020-02-15").await?;
+    worker.prints("reminded C-7 of 2020-02-15").await?;
+    worker.terminate().await
 }

@@ -2,9 +2,12 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use quipu_workflow::{FlowState, check_integers};
 use serde_json::Value;
+
+use super::stream::ListPage;
 
 /// `quipu flow …`.
 #[derive(Debug, Subcommand)]
@@ -39,62 +42,91 @@ pub enum FlowVerb {
     /// With -o raw, only the state is printed.
     #[command(alias = "describe", after_help = "Example:\n  quipu flow get patient-admission/4711")]
     Get(InstanceId),
-    /// Lists the flows, or the instances of one flow, the most recently changed first.
+    /// Shows the state and the step of an instance. Its starter may do this too.
+    ///
+    /// With -o raw, only the state is printed.
+    #[command(after_help = "Example:\n  quipu flow status order/4711")]
+    Status(InstanceId),
+    /// Lists the flows, or the instances of one flow, the most recently started first.
     #[command(
         alias = "ls",
+        group = clap::ArgGroup::new("paging").args(["count", "cursor"]).multiple(true).requires("flow"),
         after_help = "Examples:\n  quipu flow list\n  \
-        quipu flow list patient-admission --unfinished\n  \
-        quipu flow list patient-admission --state compensated --since 7d"
+        quipu flow list order --unfinished --older 7d\n  \
+        quipu flow list order --state paused --step charge"
     )]
     List(InstancesArgs),
-    /// Sends a signal to an instance. A signal that arrives before its step is kept.
-    #[command(after_help = "Example:\n  quipu flow signal permit/17 approved '{\"by\":\"ana\"}'")]
+    /// Counts the instances of a flow by state, step and version.
+    ///
+    /// With -o raw, only the total is printed.
+    #[command(after_help = "Examples:\n  quipu flow count order\n  \
+        quipu flow count order --overdue -o raw")]
+    Count {
+        /// Name of the flow.
+        flow: String,
+        #[command(flatten)]
+        filter: InstanceFilter,
+        /// Only instances that have not ended.
+        #[arg(long)]
+        unfinished: bool,
+    },
+    /// Sends a signal to instances. A signal that arrives before its step is kept.
+    #[command(
+        after_help = "Examples:\n  quipu flow signal permit/17 approved '{\"by\":\"ana\"}'\n  \
+        quipu flow signal permit approved --step review --tenant north"
+    )]
     Signal {
         #[command(flatten)]
-        instance: InstanceId,
+        targets: InstanceTargets,
         /// Name of the signal.
         name: String,
         /// Its data in JSON, which becomes the output of the step.
         #[arg(default_value = "{}", value_parser = json)]
         data: Value,
-        /// Repeating the command with the same id sends the signal only once.
-        #[arg(long, value_name = "ID")]
-        request_id: Option<String>,
     },
-    /// Stops a running instance, and undoes its steps.
-    #[command(
-        after_help = "Example:\n  quipu flow cancel patient-admission/4711 --reason duplicate"
-    )]
+    /// Stops instances, and undoes their steps.
+    ///
+    /// An instance first waits for its running actions. After a pivot has succeeded, it is too late.
+    #[command(after_help = "Examples:\n  quipu flow cancel order/4711 --reason duplicate\n  \
+        quipu flow cancel order --step payment --older 30d --dry-run")]
     Cancel {
         #[command(flatten)]
-        instance: InstanceId,
+        targets: InstanceTargets,
         /// The reason, for the history.
         #[arg(long)]
         reason: Option<String>,
     },
-    /// Retries the compensation that has failed.
-    #[command(after_help = "Example:\n  quipu flow retry patient-admission/4711")]
-    Retry(InstanceId),
-    /// Skips the compensation that has failed, and continues with the others.
-    #[command(after_help = "Example:\n  quipu flow skip patient-admission/4711")]
+    /// Retries a paused step, a failed compensation, or the tasks of an overdue instance.
+    ///
+    /// The new attempts have the same effect key.
+    #[command(after_help = "Examples:\n  quipu flow retry order/4711\n  \
+        quipu flow retry order --state paused --step charge\n  \
+        quipu flow retry order --overdue")]
+    Retry(InstanceTargets),
+    /// Counts a paused step or a failed compensation as done, and continues.
+    #[command(after_help = "Examples:\n  quipu flow skip order/4711 '{\"receipt\":\"R-9\"}'\n  \
+        quipu flow skip order --state paused --step notify")]
     Skip {
         #[command(flatten)]
-        instance: InstanceId,
-        /// Do not ask for confirmation.
-        #[arg(long, short)]
-        yes: bool,
+        targets: InstanceTargets,
+        /// The output of the paused step in JSON, for the later steps. Without it, a step with
+        /// `on_failure: continue` counts as having had no effect.
+        #[arg(value_name = "OUTPUT", value_parser = json)]
+        step_output: Option<Value>,
     },
-    /// Ends an instance without undoing its steps.
-    #[command(after_help = "Example:\n  quipu flow terminate patient-admission/4711")]
+    /// Undoes the steps of paused or stopping instances, even after a pivot.
+    #[command(after_help = "Examples:\n  quipu flow undo order/4711\n  \
+        quipu flow undo order --state paused --older 7d")]
+    Undo(InstanceTargets),
+    /// Ends instances without undoing their steps.
+    #[command(after_help = "Examples:\n  quipu flow terminate order/4711\n  \
+        quipu flow terminate order --prefix test- --reason 'load test'")]
     Terminate {
         #[command(flatten)]
-        instance: InstanceId,
+        targets: InstanceTargets,
         /// The reason, for the history.
         #[arg(long)]
         reason: Option<String>,
-        /// Do not ask for confirmation.
-        #[arg(long, short)]
-        yes: bool,
     },
 }
 
@@ -120,8 +152,8 @@ pub struct StartArgs {
     /// Tenant of the instance.
     #[arg(long)]
     pub tenant: Option<String>,
-    /// Wait this long for the end, and show the instance. Exits with code 1 if it did not complete,
-    /// and with code 5 if it still runs.
+    /// Wait this long for the end, and show the instance. Exits with code 1 if it did not complete
+    /// or needs an operator, and with code 5 if it still runs.
     #[arg(long, value_name = "DURATION")]
     pub wait: Option<String>,
 }
@@ -131,19 +163,58 @@ pub struct StartArgs {
 pub struct InstancesArgs {
     /// The flow whose instances are listed.
     pub flow: Option<String>,
-    /// Only instances that changed from this time on: an age (30m, 7d), a date in UTC (2026-11-01)
-    /// or a time (2026-11-01T09:00Z). Without this or --unfinished, the flow's whole history is read.
-    #[arg(long, allow_hyphen_values = true, value_name = "TIME", requires = "flow")]
-    pub since: Option<String>,
+    #[command(flatten)]
+    pub filter: InstanceFilter,
     /// Only instances that have not ended.
     #[arg(long, requires = "flow")]
     pub unfinished: bool,
-    /// Only instances in this state, such as `running` or `compensation_failed`.
+    #[command(flatten)]
+    pub page: ListPage,
+}
+
+/// The conditions that an instance must meet.
+#[derive(Debug, Args)]
+pub struct InstanceFilter {
+    /// Only instances in this state, such as `running`, `paused` or `compensation_failed`.
     #[arg(long, requires = "flow")]
     pub state: Option<FlowState>,
-    /// List at most this many instances.
-    #[arg(short = 'n', long, default_value_t = 100, value_name = "N", requires = "flow")]
-    pub count: usize,
+    /// Only instances that are at this step, or that failed at it.
+    #[arg(long, requires = "flow", value_parser = NonEmptyStringValueParser::new())]
+    pub step: Option<String>,
+    /// Only instances whose key starts with this.
+    #[arg(long, requires = "flow", value_parser = NonEmptyStringValueParser::new())]
+    pub prefix: Option<String>,
+    /// Only instances of this tenant.
+    #[arg(long, requires = "flow", value_parser = NonEmptyStringValueParser::new())]
+    pub tenant: Option<String>,
+    /// Only instances that started at least this long ago, such as 30m or 7d.
+    #[arg(long, requires = "flow", value_name = "DURATION")]
+    pub older: Option<String>,
+    /// Only instances whose next event is more than 5 minutes late.
+    #[arg(long, requires = "flow")]
+    pub overdue: bool,
+}
+
+/// The instances that get a verb.
+#[derive(Debug, Args)]
+pub struct InstanceTargets {
+    /// One instance, or a flow with filters that select some of its unfinished instances.
+    #[arg(value_name = "FLOW[/KEY]")]
+    pub flow: String,
+    #[command(flatten)]
+    pub filter: InstanceFilter,
+    /// Select all unfinished instances of the flow.
+    #[arg(long)]
+    pub all: bool,
+    /// If the same login repeats the command with this id, no instance gets it twice.
+    #[arg(long, value_name = "ID")]
+    pub request_id: Option<String>,
+    /// Only show what is selected.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 fn json(text: &str) -> Result<Value, String> {

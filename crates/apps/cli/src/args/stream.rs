@@ -1,7 +1,9 @@
 //! `quipu stream …`.
 
+use std::num::NonZeroUsize;
+
 use clap::{Args, Subcommand};
-use quipu_types::stream::Expected;
+use quipu_types::stream::{Expected, Phase};
 
 /// `quipu stream …`.
 #[derive(Debug, Subcommand)]
@@ -13,7 +15,7 @@ pub enum StreamVerb {
         quipu stream append patients 7f3a '{\"ward\":3}' --type PatientAdmitted --expect no-stream\n  \
         quipu stream append patients 7f3a --type VitalsTaken --id import-1 < vitals.jsonl")]
     Append(AppendArgs),
-    /// Prints the events of a stream in the order of their revisions.
+    /// Prints the events of a stream in the order of their revisions, with their authors.
     ///
     /// Exits with code 3 if the stream does not exist or is deleted.
     #[command(after_help = "Examples:\n  quipu stream read patients 7f3a\n  \
@@ -28,6 +30,23 @@ pub enum StreamVerb {
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
     },
+    /// Lists the streams that have a label, the oldest first.
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  quipu stream list patients --phase open,stuck --older 30d\n  \
+        quipu stream list patients --word ward=3 -o json"
+    )]
+    List {
+        #[command(flatten)]
+        filter: StreamFilter,
+        #[command(flatten)]
+        page: ListPage,
+    },
+    /// Counts the streams that have a label, by its phase and text.
+    ///
+    /// With -o raw, only the total is printed.
+    #[command(after_help = "Example:\n  quipu stream count patients --tenant north")]
+    Count(StreamFilter),
     /// Ends a stream permanently.
     ///
     /// Its name cannot be used again, and its events stay in the topic.
@@ -51,6 +70,46 @@ pub struct StreamName {
     pub store: String,
     /// Name of the stream, which is the key of its events.
     pub stream: String,
+}
+
+/// The conditions that a stream must meet.
+#[derive(Debug, Args)]
+pub struct StreamFilter {
+    /// A topic with streams=on.
+    pub store: String,
+    /// Only streams in one of these phases: open, stuck, closed.
+    #[arg(long = "phase", value_name = "PHASE", value_delimiter = ',', value_parser = phase)]
+    pub phases: Vec<Phase>,
+    /// Only streams whose label has this word; may be repeated.
+    #[arg(long = "word", value_name = "WORD")]
+    pub words: Vec<String>,
+    /// Only streams whose name starts with this.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Only streams whose first event has this tenant.
+    #[arg(long)]
+    pub tenant: Option<String>,
+    /// Only streams whose first event is at least this old, such as 30m or 7d.
+    #[arg(long, value_name = "DURATION")]
+    pub older: Option<String>,
+    /// Only streams whose next event is more than 5 minutes late.
+    #[arg(long)]
+    pub overdue: bool,
+}
+
+fn phase(text: &str) -> Result<Phase, &'static str> {
+    Phase::named(text).ok_or("expected open, stuck or closed")
+}
+
+/// One page of a list of streams or instances.
+#[derive(Debug, Args)]
+pub struct ListPage {
+    /// List at most this many.
+    #[arg(short = 'n', long, default_value = "100", value_name = "N")]
+    pub count: NonZeroUsize,
+    /// Continue the list that printed this cursor. Pass the same filters.
+    #[arg(long, allow_hyphen_values = true)]
+    pub cursor: Option<String>,
 }
 
 /// `quipu stream append`.

@@ -1,100 +1,148 @@
 //! Sends a signal or an operator's verb to an instance.
 
+pub(crate) mod bulk;
+
 use axum::http::StatusCode;
-use maud::html;
+use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect;
-use quipu_workflow::{Verb, check_integers};
+use quipu_workflow::{Flow, FlowState, Instance, Verb, check_integers};
+use serde_json::{Value, json};
 
 use super::{Change, Outcome, area, hidden, input};
+use crate::oidc::random_text;
 use crate::pages::flows::status;
 use crate::pages::instance::label;
 use crate::parts::Tone;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
+/// The field with the id that a preview chooses, so that a repeated submission has no second effect.
+const REQUEST_ID: &str = "request";
+
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
-    let key = viewer.text("key");
-    let verb_name = viewer.text("verb");
-    let fields = match verb_name.as_str() {
+    let (change, carried) = dialog(viewer, &["key", "state"]);
+    let act = async |is_confirmed: bool| {
+        let verb = parse_verb(viewer)?;
+        let instance = Box::pin(flow.get_even_if_undefined(&viewer.text("key"))).await?;
+        if is_confirmed {
+            return Box::pin(apply(viewer, &flow, &instance, verb)).await;
+        }
+        Ok(preview(&instance, &verb, &carried))
+    };
+    change.run(act).await
+}
+
+fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
+    let is_allowed = instance.verbs.contains(&verb.name());
+    let outcome = if is_allowed { effect(verb) } else { "is not possible in that state" };
+    let preview = html! {
+        dl {
+            dt { "Instance" }
+            dd.mono { (instance.id) }
+            dt { "State" }
+            dd { (status(instance.state)) }
+            @if let Some(step) = &instance.failed_step {
+                dt { "Step" }
+                dd.mono { (step) }
+            }
+            (details(verb))
+        }
+        (Tone::Warning.notice(format!("This {outcome}.")))
+        (carried)
+        (hidden("seen", situation(instance)))
+        (hidden(REQUEST_ID, random_text()))
+    };
+    Outcome::Preview(preview, is_allowed.then(|| label(verb.name()).to_owned()))
+}
+
+/// What the effect of a verb depends on. Other progress since the preview is harmless.
+fn situation(instance: &Instance) -> String {
+    let step = instance.failed_step.as_deref().unwrap_or_default();
+    format!("{} {step} {}", instance.state, instance.is_past_pivot)
+}
+
+async fn apply(viewer: &Viewer, flow: &Flow, instance: &Instance, verb: Verb) -> Result<Outcome> {
+    if viewer.text("seen") != situation(instance) {
+        let why = "the instance has changed since the preview, so nothing was sent: start again";
+        return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
+    }
+
+    let request_id: Option<String> = viewer.get(REQUEST_ID)?;
+    let text = match flow.send(&instance.id, verb, request_id.as_deref()).await?.state {
+        Some(state) => html! { "The state is now " (status(state)) },
+        None => html! { "The request is stored. A worker of the flow will accept or reject it." },
+    };
+    Ok(Outcome::done(text, Some(Url::instance(flow.name(), &instance.key))))
+}
+
+/// The dialog of a verb, whose target is in the named parameters. Also returns the hidden fields that
+/// each outcome must have. There are none if the dialog's own fields carry the target.
+fn dialog<'v>(viewer: &'v Viewer, target: &[&str]) -> (Change<'v>, Markup) {
+    let target = html! { (viewer.hidden(target)) (viewer.hidden(&["verb"])) };
+    let (fields, carried) = match fields(viewer) {
+        Some(fields) => (Some(html! { (target) (fields) }), html! {}),
+        None => (None, target),
+    };
+
+    let verb = viewer.text("verb");
+    let is_destructive = !["signal", "retry"].contains(&verb.as_str());
+    (Change { is_destructive, ..Change::new(viewer, label(&verb), fields) }, carried)
+}
+
+fn fields(viewer: &Viewer) -> Option<Markup> {
+    // A skipped compensation has no output.
+    let is_paused = matches!(viewer.text("state").parse::<FlowState>(), Ok(FlowState::Paused));
+    match viewer.text("verb").as_str() {
         "signal" => Some(html! {
             (input("Signal", "signal", &viewer.text("signal"), "approved"))
             (area("Data", "data", &viewer.text("data"), "JSON", 4))
         }),
+        "skip" if is_paused => {
+            Some(area("Output of the step", "output", &viewer.text("output"), "JSON, optional", 4))
+        }
         "cancel" | "terminate" => Some(input("Reason", "reason", &viewer.text("reason"), "none")),
         _ => None,
+    }
+}
+
+/// The data of a verb, as entries of a description list.
+fn details(verb: &Verb) -> Markup {
+    let (term, text) = match verb {
+        Verb::Signal { name, data } => ("Signal", Some(format!("{name} {data}"))),
+        Verb::Skip { output } => ("Output", output.as_ref().map(Value::to_string)),
+        Verb::Cancel { reason } | Verb::Terminate { reason } => ("Reason", reason.clone()),
+        Verb::Retry | Verb::Undo => return html! {},
     };
-    let target = viewer.hidden(&["key", "verb"]);
-
-    let act = async |is_confirmed: bool| {
-        let verb = parse_verb(viewer)?;
-        let instance = flow.get_even_if_undefined(&key).await?;
-
-        // What a verb does depends on the instance's state and its failed step, so both must be as
-        // in the preview. Other progress of the instance is harmless.
-        let state_token =
-            format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
-        if is_confirmed && viewer.text("seen") != state_token {
-            let why =
-                "the instance has changed since the preview, so nothing was sent: start again";
-            return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
+    html! {
+        @if let Some(text) = text {
+            dt { (term) }
+            dd.mono { (text) }
         }
-
-        if is_confirmed {
-            let state = flow.send(&key, verb, None).await?;
-            let text = html! { "The state is now " (status(state)) };
-            return Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))));
-        }
-
-        let is_allowed = instance.verbs.contains(&verb_name.as_str());
-        let outcome = if is_allowed { effect(&verb) } else { "is not possible in that state" };
-        let preview = html! {
-            dl {
-                dt { "Instance" }
-                dd.mono { (instance.id) }
-                dt { "State" }
-                dd { (status(instance.state)) }
-                @if let Some(step) = &instance.failed_step {
-                    dt { "Step" }
-                    dd.mono { (step) }
-                }
-                @if let Verb::Signal { name, data } = &verb {
-                    dt { "Signal" }
-                    dd.mono { (name) " " (data) }
-                }
-                @if viewer.has("reason") {
-                    dt { "Reason" }
-                    dd { (viewer.text("reason")) }
-                }
-            }
-            (Tone::Warning.notice(format!("This {outcome}.")))
-            @if fields.is_none() { (target) }
-            (hidden("seen", state_token))
-        };
-        Ok(Outcome::Preview(preview, is_allowed.then(|| label(&verb_name).to_owned())))
-    };
-
-    let change = Change::new(
-        viewer,
-        label(&verb_name),
-        fields.as_ref().map(|fields| html! { (target) (fields) }),
-    );
-    let is_destructive = !["signal", "retry"].contains(&verb_name.as_str());
-    Change { is_destructive, ..change }.run(act).await
+    }
 }
 
 fn parse_verb(viewer: &Viewer) -> Result<Verb> {
     Ok(match viewer.text("verb").as_str() {
         "signal" => {
-            let data = viewer.get("data")?.unwrap_or_else(|| serde_json::json!({}));
-            check_integers(viewer.text("data").as_bytes())?;
+            let data = parse_json(viewer, "data")?.unwrap_or_else(|| json!({}));
             Verb::Signal { name: viewer.text("signal").trim().to_owned(), data }
         }
         "cancel" => Verb::Cancel { reason: viewer.get("reason")? },
         "retry" => Verb::Retry,
-        "skip" => Verb::Skip,
+        "skip" => Verb::Skip { output: parse_json(viewer, "output")? },
+        "undo" => Verb::Undo,
         "terminate" => Verb::Terminate { reason: viewer.get("reason")? },
-        _ => return Err(Problem::invalid("verb", "use signal, cancel, retry, skip or terminate")),
+        _ => {
+            let why = "use signal, cancel, retry, skip, undo or terminate";
+            return Err(Problem::invalid("verb", why));
+        }
     })
+}
+
+fn parse_json(viewer: &Viewer, field: &str) -> Result<Option<Value>> {
+    let value = viewer.get(field)?;
+    check_integers(viewer.text(field).as_bytes())?;
+    Ok(value)
 }

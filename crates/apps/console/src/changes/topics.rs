@@ -2,7 +2,8 @@
 
 use std::num::NonZeroU32;
 
-use maud::html;
+use maud::{Markup, html};
+use quipu_client::stream::Filter;
 use quipu_client::{NewTopic, TopicChange, TopicDescription};
 use quipu_gateway::Result;
 use quipu_insight::flows::topic_warning;
@@ -143,10 +144,22 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
     Change::new(viewer, format!("Change a setting of {name}"), Some(fields)).run(act).await
 }
 
+/// Warns of the open streams of a store, such as the unfinished instances of a flow.
+async fn open_streams(viewer: &Viewer) -> Markup {
+    let streams = viewer.client().streams();
+    match streams.count(&viewer.name, &Filter::open()).await.map(|it| it.total()) {
+        Ok(0) => html! {},
+        Ok(count) => html! { p { "The store has " (shown::counted(count, "open stream")) "." } },
+        Err(error) => html! { p { "Its open streams could not be counted: " (error) } },
+    }
+}
+
 pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let act = async |is_confirmed: bool| {
-        let id = viewer.admin.describe_topic(name).await?.topic_id;
+        let topic = viewer.admin.describe_topic(name).await?;
+        let is_store = topic.is_store();
+        let id = topic.topic_id;
         if is_confirmed {
             check_typed_name(viewer)?;
             check_same_topic(&viewer.text("id"), id)?;
@@ -167,6 +180,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
         let preview = html! {
             (Tone::Warning.notice(html! {
                 "This deletes " (records) " and cannot be undone."
+                @if is_store { (Box::pin(open_streams(viewer)).await) }
                 @if !viewer.session.may("inspect").await {
                     p { "Groups that you may not see may read it." }
                 }

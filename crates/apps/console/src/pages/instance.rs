@@ -1,14 +1,15 @@
 //! One instance of a flow: why it failed or waits, and its steps on a time axis.
 
 mod attempts;
+mod requests;
 
 use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::flows;
-use quipu_workflow::{FlowEvent, FlowState, Instance, StepState, StepStatus, WaitReason};
+use quipu_workflow::{Flow, FlowEvent, FlowState, Instance, StepState, StepStatus, WaitReason};
 
 use self::attempts::{Attempt, Axis};
-use super::flows::{state_label, status};
+use super::flows::{state_label, status, tone};
 use super::record::value_tree;
 use crate::parts::{self, Tone, figure};
 use crate::shown;
@@ -27,8 +28,14 @@ pub(crate) fn label(verb: &str) -> &'static str {
         "cancel" => "Cancel and undo",
         "retry" => "Retry",
         "skip" => "Skip",
+        "undo" => "Undo",
         _ => "Terminate",
     }
+}
+
+/// The permissions for a verb. That for a signal depends on its name, so only the node checks it.
+pub(super) fn permissions(flow: &Flow, verb: &str) -> Vec<String> {
+    if verb == "signal" { Vec::new() } else { vec![format!("request:{}/{verb}", flow.store())] }
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
@@ -37,10 +44,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let Instance { id, key, state, started_at, .. } = &instance;
 
     let parent = Url::flow(flow.name());
-    let needs = [format!("publish:{}", flow.store())];
+    let send = parent.join("send").with("key", key).with("state", state);
     let buttons = html! {
         @for verb in instance.verbs.iter().rev() {
-            @let url = parent.join("send").with("key", key).with("verb", verb);
+            @let url = send.with("verb", verb);
+            @let needs = permissions(&flow, verb);
             @let style = if *verb == "retry" { Style::Primary } else { Style::Plain };
             (viewer.button(label(verb), style, &url, &needs).await)
         }
@@ -54,14 +62,18 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
     let command = format!("quipu flow get {}", shown::quoted(id));
+    let is_past_pivot = instance.is_past_pivot && !state.is_finished();
+    let pivot = if is_past_pivot { "past the point of no return" } else { "" };
 
     let body = html! {
         (parts::header(Some((flow.name(), &parent.to_string())), key, &command, buttons))
         (reason(&instance))
         div.figures.compact {
-            (figure("State", status(*state), ""))
+            (figure("State", status(*state), pivot))
             (figure("Duration", duration, html! { "from " (shown::time(*started_at)) }))
-            (figure("Version", instance.version, ""))
+            @if !matches!(state, FlowState::Pending | FlowState::Rejected) {
+                (figure("Version", instance.version, ""))
+            }
             @if let Some(tenant) = &instance.tenant {
                 (figure("Tenant", tenant, ""))
             }
@@ -74,6 +86,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
         }
         (steps(&instance))
+        (requests::section(flow.store(), &instance))
+        @if let Some(result) = instance.result.as_ref().filter(|it| **it != instance.input) {
+            h2 { "Result" }
+            (value_tree(&result.to_string()))
+        }
         h2 { "Input" }
         (value_tree(&instance.input.to_string()))
     };
@@ -83,22 +100,24 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
 fn reason(instance: &Instance) -> Markup {
     use WaitReason::{Deferred, Lost, NoWorker, QueueFull, Unknown};
-    let is_stuck = instance
+    let is_stalled = instance
         .waits
         .iter()
         .any(|it| matches!(it.reason, NoWorker | Deferred | QueueFull | Lost | Unknown));
-    let tone = match instance.state {
-        FlowState::CompensationFailed | FlowState::Failed => Tone::Broken,
-        FlowState::Compensating | FlowState::Compensated => Tone::Warning,
-        FlowState::Running if is_stuck => Tone::Warning,
-        FlowState::Running | FlowState::Completed | FlowState::Terminated => Tone::Note,
+    let tone = match tone(instance.state) {
+        tone @ (Tone::Broken | Tone::Warning) => tone,
+        Tone::Good | Tone::Note if is_stalled || instance.is_overdue => Tone::Warning,
+        Tone::Good | Tone::Note => Tone::Note,
     };
 
     html! {
-        @if instance.error.is_some() || !instance.waits.is_empty() {
+        @if instance.error.is_some() || !instance.waits.is_empty() || instance.is_overdue {
             (tone.notice(html! {
                 @if let Some(error) = &instance.error {
                     strong { (parts::sentence(&shown::cut(error, TEXT_CHARS))) }
+                }
+                @if instance.is_overdue {
+                    p { "The instance is overdue. If workers run, Retry schedules its tasks again." }
                 }
                 @for wait in &instance.waits {
                     p.state {
@@ -143,16 +162,34 @@ fn steps(instance: &Instance) -> Markup {
     }
 }
 
-/// The error with which a step has failed, after all its attempts.
-fn step_failure<'i>(instance: &'i Instance, step: &StepStatus) -> Option<&'i str> {
-    for entry in instance.history.iter().rev() {
-        if entry.event.step() == Some(&step.id)
-            && let FlowEvent::StepFailed { error, .. } = &entry.event
-        {
-            return Some(error.as_str());
+/// The last event that gave a step a result, or removed its result.
+fn ending<'i>(instance: &'i Instance, step: &StepStatus) -> Option<&'i FlowEvent> {
+    let events = instance.history.iter().rev().map(|it| &it.event);
+    events.filter(|it| it.step() == Some(step.id.as_str())).find(|event| {
+        matches!(
+            event,
+            FlowEvent::StepFailed { .. }
+                | FlowEvent::StepSucceeded { .. }
+                | FlowEvent::ItemsSucceeded { .. }
+                | FlowEvent::SignalConsumed { .. }
+                | FlowEvent::StepResolved { .. }
+                | FlowEvent::StepRetried { .. }
+        )
+    })
+}
+
+fn remarks(step: &StepStatus) -> Markup {
+    // The id of an item, such as `stock[7]`, names its parent.
+    let parent = step.parent.as_ref().filter(|_| !step.id.ends_with(']'));
+    html! {
+        @if let Some(parent) = parent {
+            span.muted { " in " (parent) }
         }
+        @if step.is_pivot {
+            span.muted { " pivot" }
+        }
+        @if step.is_in_doubt { " " (Tone::Warning.status("effect unknown")) }
     }
-    None
 }
 
 fn render_lane(
@@ -165,7 +202,15 @@ fn render_lane(
         .iter()
         .filter(|attempt| attempt.step == step.id && attempt.is_undo == is_undo)
         .collect();
-    let failure = if is_undo { None } else { step_failure(instance, step) };
+    let ending = if is_undo { None } else { ending(instance, step) };
+    let failure = match ending {
+        Some(FlowEvent::StepFailed { error, .. }) => Some(error.as_str()),
+        _ => None,
+    };
+    let is_resolved = matches!(ending, Some(FlowEvent::StepResolved { .. }));
+    let has_succeeded = is_resolved
+        || matches!(ending, Some(FlowEvent::ItemsSucceeded { .. }))
+        || attempts.iter().any(|it| it.tone == Tone::Good);
 
     let (tone, state) = match step.state {
         StepState::Compensated if is_undo => (Tone::Good, step.state),
@@ -174,7 +219,7 @@ fn render_lane(
         // `step.state` is the state of the compensation, if there is one. The result of the step
         // itself then follows from the history.
         _ if failure.is_some() => (Tone::Broken, StepState::Failed),
-        _ if attempts.iter().any(|it| it.tone == Tone::Good) => (Tone::Good, StepState::Succeeded),
+        _ if has_succeeded => (Tone::Good, StepState::Succeeded),
         StepState::Succeeded => (Tone::Good, step.state),
         StepState::Pending | StepState::Running | StepState::Skipped => (Tone::Note, step.state),
         StepState::Failed
@@ -191,8 +236,13 @@ fn render_lane(
     } else {
         failure.or_else(|| latest_attempts.iter().rev().find_map(|attempt| attempt.error))
     };
-    let label =
-        if state == StepState::Pending { state_label("not started") } else { state_label(state) };
+    let label = if is_resolved {
+        state_label("counted as done")
+    } else if state == StepState::Pending {
+        state_label("not started")
+    } else {
+        state_label(state)
+    };
     let action = attempts.last().map(|it| it.action).or(step.action.as_deref()).unwrap_or("none");
     let duration = attempts
         .first()
@@ -212,9 +262,7 @@ fn render_lane(
                         span.muted { "undo " }
                     }
                     (step.id)
-                    @if let Some(parent) = &step.parent {
-                        span.muted { " in " (parent) }
-                    }
+                    (remarks(step))
                 }
                 (axis.bars(latest_attempts))
                 (tone.status(label))

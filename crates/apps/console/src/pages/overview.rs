@@ -220,8 +220,7 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
             groups::by_lag(&summary).into_iter().filter_map(|(name, it)| lag_finding(name, it)),
         );
     }
-    let read_time = super::flows::READ_TIME;
-    findings.extend(flows::findings(viewer.client(), &second.queues, read_time).await);
+    findings.extend(super::flows::findings(viewer, flows::names(&second.queues)).await);
 
     findings.sort_by_key(|it| it.severity);
     for kind in QUEUE_KINDS {
@@ -291,7 +290,7 @@ pub(super) fn finding(finding: &Finding) -> Markup {
 
     let url = match &finding.place {
         Place::Group(name) => Url::group(name),
-        Place::Flow(name) => Url::flow(name),
+        Place::Flow(name) => Url::flow(name).with_all("state", flows::selection(finding)),
         Place::Transaction(_) => Url::new("/transactions"),
         Place::Queue { .. } => Url::new("/queues"),
         Place::Cluster

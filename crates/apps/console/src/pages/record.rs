@@ -94,6 +94,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                         dd { (shown::link(&Url::service(source), source)) }
                     }
                 }
+                @if let Some(author) = record.author() {
+                    dt { "By" }
+                    dd { (author) }
+                }
+                @if let Some(user) = envelope.as_ref().and_then(|it| it.user.as_deref()) {
+                    dt { "Sender" }
+                    dd { "claims to be " (shown::cut(user, SHORT_CHARS)) }
+                }
                 @if let Some(stream) = super::stores::stream_of(&record) {
                     @let store = letter.topic.as_deref().unwrap_or(&record.topic);
                     @match flows::of_topic(store) {

@@ -2,13 +2,14 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use quipu_client::{ErrorCode, TraceContext};
-use quipu_workflow::{Filter, Verb, check_integers};
+use quipu_client::TraceContext;
+use quipu_workflow::{Sent, Verb, check_integers};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
 
-use super::{Call, document, publish};
-use crate::limits::{CALL_TIMEOUT, FLOW_BODY_BYTES_MAX};
+use super::{Call, document, publish, wait_time};
+use crate::limits::{FLOW_BODY_BYTES_MAX, STATUS_PAUSE_MAX, STATUS_PAUSE_MIN};
 use crate::problem::{Problem, Result};
 
 #[derive(Deserialize)]
@@ -25,6 +26,7 @@ struct Arguments {
     name: Option<String>,
     data: Option<Value>,
     reason: Option<String>,
+    output: Option<Value>,
 }
 
 pub(super) async fn apply(call: Call) -> Result<Response> {
@@ -58,15 +60,16 @@ pub(super) async fn start(call: Call) -> Result<Response> {
         if let Some(tenant) = tenant {
             start = start.tenant(tenant);
         }
-        start.await
+        start.send().await
     };
 
-    let id = trace_context(&call).scope(Box::pin(starting)).await?;
-    Ok(document(&json!({ "id": id, "key": id.split_once('/').map(|(_, key)| key) })))
+    let Sent { id, state, is_duplicate } = trace_context(&call).scope(Box::pin(starting)).await?;
+    let key = id.split_once('/').map(|(_, key)| key);
+    Ok(document(&json!({ "id": id, "key": key, "state": state, "is_duplicate": is_duplicate })))
 }
 
 /// The request's `traceparent`, `ce-correlationid` and `ce-causationid`.
-fn trace_context(call: &Call) -> TraceContext {
+pub(super) fn trace_context(call: &Call) -> TraceContext {
     let headers = publish::headers(&call.exchange);
     let context = TraceContext::of_headers(&headers);
     match publish::header_text(&headers, "ce_causationid") {
@@ -75,45 +78,57 @@ fn trace_context(call: &Call) -> TraceContext {
     }
 }
 
-pub(super) async fn list(call: Call) -> Result<Response> {
-    let query = &call.exchange.query;
-    let flow = call.flow()?;
-    let filter = Filter {
-        since: query.one("since")?,
-        is_unfinished: query.one("unfinished")?.unwrap_or(false),
-        state: query.one("state")?,
-        limit: call.limit()?,
-    };
-
-    let Ok(listing) = tokio::time::timeout(CALL_TIMEOUT, Box::pin(flow.list(filter))).await else {
-        let detail =
-            format!("the flow's events were not read in {CALL_TIMEOUT:?}: pass a later `since`");
-        return Err(Problem::new(ErrorCode::DeadlineExceeded, detail)
-            .status(StatusCode::SERVICE_UNAVAILABLE));
-    };
-    Ok(document(&json!(listing?)))
-}
-
 pub(super) async fn get(call: Call) -> Result<Response> {
     Ok(document(&json!(call.flow()?.get(&instance_id(&call)).await?)))
 }
 
+/// Reads only the instance's label, as its starter may. This is no job, because it may wait.
+pub(super) async fn status(call: Call) -> Result<Response> {
+    let wait = wait_time(call.exchange.query.one::<String>("wait")?.as_deref())?;
+    let _permit = if wait.is_zero() { None } else { Some(call.session.stream_permit()?) };
+    let deadline = Instant::now() + wait;
+    let flow = call.flow()?;
+    let id = instance_id(&call);
+
+    let mut pause = STATUS_PAUSE_MIN;
+    loop {
+        let status = Box::pin(flow.status(&id)).await?;
+        if !status.is_active || Instant::now() >= deadline || call.tasks.token().is_cancelled() {
+            return Ok(document(&json!(status)));
+        }
+        sleep_until(deadline.min(Instant::now() + pause)).await;
+        pause = STATUS_PAUSE_MAX.min(pause * 2);
+    }
+}
+
 pub(super) async fn send(call: Call) -> Result<Response> {
-    let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, and nothing to retry or skip"#;
-    let Arguments { name, data, reason } = call.parse_body_within(FLOW_BODY_BYTES_MAX, example)?;
+    let verb = parse_verb(&call, &call.verb)?;
+    let flow = call.flow()?;
+    let id = instance_id(&call);
+
+    let sending = flow.send(&id, verb, call.idempotency_key()?);
+    let sent = trace_context(&call).scope(Box::pin(sending)).await?;
+    Ok(document(&json!(sent)))
+}
+
+/// A verb with the arguments in the request's body.
+pub(super) fn parse_verb(call: &Call, verb: &str) -> Result<Verb> {
+    let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, {"output":{}} to skip, and nothing to retry or undo"#;
+    let Arguments { name, data, reason, output } =
+        call.parse_body_within(FLOW_BODY_BYTES_MAX, example)?;
     check_integers(&call.body)?;
 
-    let verb = match (call.verb.as_str(), name, data, reason) {
-        ("signal", Some(name), data, None) => Verb::Signal { name, data: data.unwrap_or_default() },
-        ("cancel", None, None, reason) => Verb::Cancel { reason },
-        ("terminate", None, None, reason) => Verb::Terminate { reason },
-        ("retry", None, None, None) => Verb::Retry,
-        ("skip", None, None, None) => Verb::Skip,
-        _ => return Err(Problem::invalid("verb", format_args!("send {example}"))),
-    };
-
-    let state = call.flow()?.send(&instance_id(&call), verb, call.idempotency_key()?).await?;
-    Ok(document(&json!({ "state": state })))
+    match (verb, name, data, reason, output) {
+        ("signal", Some(name), data, None, None) => {
+            Ok(Verb::Signal { name, data: data.unwrap_or_default() })
+        }
+        ("cancel", None, None, reason, None) => Ok(Verb::Cancel { reason }),
+        ("terminate", None, None, reason, None) => Ok(Verb::Terminate { reason }),
+        ("retry", None, None, None, None) => Ok(Verb::Retry),
+        ("skip", None, None, None, output) => Ok(Verb::Skip { output }),
+        ("undo", None, None, None, None) => Ok(Verb::Undo),
+        _ => Err(Problem::invalid("verb", format_args!("send {example}"))),
+    }
 }
 
 /// The full id of the instance in the path. Its key alone would be ambiguous, because a key may

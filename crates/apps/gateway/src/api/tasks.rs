@@ -1,8 +1,9 @@
 //! Lets an HTTP client work on a flow. The client receives tasks with one request, runs their
 //! actions itself, and reports each result with another request. The gateway does the rest of a
-//! worker's work: it loads histories, runs timers and stores results.
+//! worker's work: it loads histories, answers requests, runs timers and stores results.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -15,11 +16,14 @@ use quipu_types::queue::SettleOutcome;
 use quipu_workflow::{Outcome, Task, check_integers};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::receive::{self, PreparedResponse, QueueRef, UnsentLocks};
 use super::{Call, duration, settle};
 use crate::limits::{BODY_BYTES_MAX, FLOW_BODY_BYTES_MAX, INSTANCES_MAX, TASKS_MAX};
 use crate::problem::{Problem, Result};
+
+const DEFER_PAUSE_DEFAULT: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,30 +42,28 @@ struct Delivery {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, tag = "result", rename_all = "snake_case")]
-enum Report {
-    Succeeded {
-        receipt: String,
-        #[serde(default)]
-        output: Value,
-    },
-    Failed {
-        receipt: String,
-        error: String,
-        #[serde(default)]
-        is_final: bool,
-    },
-    Unknown {
-        receipt: String,
-        error: String,
-    },
-    Renew {
-        receipt: String,
-    },
-    Defer {
-        receipt: String,
-        pause: Option<String>,
-    },
+#[serde(deny_unknown_fields)]
+struct Report {
+    receipt: String,
+    result: Verdict,
+    /// It is parsed later, so that an invalid output does not make the report invalid.
+    output: Option<Box<RawValue>>,
+    error: Option<String>,
+    is_final: Option<bool>,
+    pause: Option<String>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    Succeeded,
+    /// The action may have had its effect.
+    #[serde(alias = "unknown")]
+    Failed,
+    /// The action certainly had no effect.
+    Rejected,
+    Renew,
+    Defer,
 }
 
 pub(super) async fn wait(call: Call) -> Result<Response> {
@@ -123,7 +125,7 @@ async fn prepare_response(
                 total_bytes += line.len();
                 lines.push(line);
             }
-            // `Flow::prepare` has settled the record itself, as for a timer or an obsolete task.
+            // `Flow::prepare` has settled the record itself, as for a timer or a request.
             Ok(None) => {}
             // The record stays in its queue, and is delivered again later.
             Err(error) => last_failure = Some(error.into()),
@@ -141,7 +143,7 @@ fn encode_delivery(task: Task, lock: &Locked) -> String {
 
 /// The receipt names the lock, the instance and the task, so that any node can store the result.
 fn encode_receipt(lock: &Receipt, task: &Task) -> String {
-    let parts: [&str; 4] = [&lock.queue, &lock.to_string(), &task.key, &task.id];
+    let parts: [&str; 4] = [&lock.queue, &lock.to_string(), &task.key, &task.revision.to_string()];
     parts.map(|it| URL_SAFE_NO_PAD.encode(it)).join(".")
 }
 
@@ -149,7 +151,7 @@ fn encode_receipt(lock: &Receipt, task: &Task) -> String {
 struct TaskReceipt {
     lock: Receipt,
     instance_key: String,
-    task_id: String,
+    revision: u64,
 }
 
 fn decode_receipt(text: &str) -> Option<TaskReceipt> {
@@ -157,9 +159,9 @@ fn decode_receipt(text: &str) -> Option<TaskReceipt> {
     let queue = decode_part(parts.next()?)?;
     let lock_text = decode_part(parts.next()?)?;
     let instance_key = decode_part(parts.next()?)?;
-    let task_id = decode_part(parts.next()?)?;
+    let revision = decode_part(parts.next()?)?.parse().ok()?;
     let lock = Receipt::parse(queue, &lock_text).ok()?;
-    Some(TaskReceipt { lock, instance_key, task_id })
+    Some(TaskReceipt { lock, instance_key, revision })
 }
 
 fn decode_part(part: &str) -> Option<String> {
@@ -175,31 +177,54 @@ fn parse_receipt(text: &str, store: &str) -> Result<TaskReceipt> {
 
 pub(super) async fn report(call: Call) -> Result<Response> {
     let example = r#"{"receipt":"…","result":"succeeded","output":{}}"#;
-    let (receipt, outcome) = match call.parse_body_within(FLOW_BODY_BYTES_MAX, example)? {
-        Report::Succeeded { receipt, output } => (receipt, Outcome::Succeeded(output)),
-        Report::Failed { receipt, error, is_final } => {
-            (receipt, Outcome::Failed { error, is_final })
+    let Report { receipt, result, output, error, is_final, pause } =
+        call.parse_body_within(BODY_BYTES_MAX, example)?;
+    let pause = pause.map(|it| duration("pause", &it)).transpose()?;
+    let flow = call.flow()?;
+    let TaskReceipt { lock, instance_key, revision } = parse_receipt(&receipt, flow.store())?;
+
+    let outcome = match (result, output, error, is_final, pause) {
+        (Verdict::Succeeded, output, None, None, None) => success(output.as_deref()),
+        (Verdict::Failed, None, Some(error), is_final, _) => {
+            Outcome::Unknown { error, is_final: is_final.unwrap_or(false) }
         }
-        Report::Unknown { receipt, error } => (receipt, Outcome::Unknown { error }),
-        Report::Renew { receipt } => {
-            let lock = parse_receipt(&receipt, call.flow()?.store())?.lock;
-            return settle_lock(&call, lock.renew()).await;
+        (Verdict::Rejected, None, Some(error), None, None) => {
+            Outcome::Failed { error, is_final: true }
         }
-        Report::Defer { receipt, pause } => {
-            let pause = duration("pause", pause.as_deref().unwrap_or("1s"))?;
-            let lock = parse_receipt(&receipt, call.flow()?.store())?.lock;
-            return settle_lock(&call, lock.defer(pause)).await;
+        (Verdict::Renew, None, None, None, None) => return settle_lock(&call, lock.renew()).await,
+        (Verdict::Defer, None, None, None, pause) => {
+            return settle_lock(&call, lock.defer(pause.unwrap_or(DEFER_PAUSE_DEFAULT))).await;
+        }
+        _ => {
+            let why = "send `output` only with succeeded, `error` exactly with failed and rejected, \
+                       `is_final` only with failed, and `pause` only with failed or defer";
+            return Err(Problem::invalid("body", why));
         }
     };
 
-    check_integers(&call.body)?;
-    let flow = call.flow()?;
-    let TaskReceipt { lock, instance_key, task_id } = parse_receipt(&receipt, flow.store())?;
-    call.run(|_| async move {
-        flow.report(&instance_key, &task_id, &lock, outcome).await?;
+    call.run(move |_| async move {
+        Box::pin(flow.report_with_pause(&instance_key, revision, &lock, outcome, pause)).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     })
     .await
+}
+
+/// The action has had its effect. So even if its output is invalid, it must not run again.
+fn success(output: Option<&RawValue>) -> Outcome {
+    match parse_output(output.map_or("null", RawValue::get)) {
+        Ok(output) => Outcome::Succeeded(output),
+        Err(why) => {
+            Outcome::Unknown { error: format!("cannot store the output: {why}"), is_final: true }
+        }
+    }
+}
+
+fn parse_output(text: &str) -> Result<Value, String> {
+    if text.len() > FLOW_BODY_BYTES_MAX {
+        return Err("it exceeds 64 KiB: store it elsewhere and pass a reference".to_owned());
+    }
+    check_integers(text.as_bytes()).map_err(|error| error.to_string())?;
+    serde_json::from_str(text).map_err(|error| error.to_string())
 }
 
 /// Defers a task or renews its lock. This does not go through `Call::run`, which limits the
@@ -210,5 +235,22 @@ async fn settle_lock(call: &Call, settlement: Settlement) -> Result<Response> {
             Ok(StatusCode::NO_CONTENT.into_response())
         }
         SettleOutcome::LockLost | SettleOutcome::AlreadySettled => Err(settle::lock_lost()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_output_that_cannot_be_parsed_is_unknown_and_final() {
+        let large = format!("\"{}\"", "x".repeat(FLOW_BODY_BYTES_MAX));
+        let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
+        for output in [large.as_str(), deep.as_str(), "18446744073709551616", r#""\ud800""#] {
+            let body = format!(r#"{{"receipt":"","result":"succeeded","output":{output}}}"#);
+            let report: Report = serde_json::from_str(&body).unwrap();
+            let outcome = success(report.output.as_deref());
+            assert!(matches!(outcome, Outcome::Unknown { is_final: true, .. }), "{output:.32}");
+        }
     }
 }

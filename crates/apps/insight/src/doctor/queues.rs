@@ -22,7 +22,7 @@ const WITHOUT_RECEIVER: &str = "queue-without-receiver";
 const STUCK: &str = "queue-stuck";
 const BEHIND: &str = "queue-behind";
 const OLD: &str = "queue-record-old";
-const HELD: &str = "retention-held";
+pub(super) const HELD: &str = "retention-held";
 const LOST: &str = "queue-lost-records";
 
 /// Returns no queues if the cluster is unavailable, which other findings report.
@@ -36,6 +36,7 @@ pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
 
 pub fn findings(queue: &Status) -> Vec<Finding> {
     let total = &queue.total;
+    let is_of_flow = flows::of_queue(&queue.topic, &queue.queue).is_some();
     let mut findings = Vec::new();
     let mut add = |severity, kind, what: String, advice: &str| {
         let place = Place::Queue { topic: queue.topic.clone(), queue: queue.queue.clone() };
@@ -58,8 +59,8 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             wait_severity,
             WITHOUT_RECEIVER,
             format!("has no receiver: {waiting}"),
-            if flows::of_queue(&queue.topic, &queue.queue).is_some() {
-                "start a worker of the flow that offers this action; every worker runs the timers"
+            if is_of_flow {
+                "start a worker of the flow that offers this action; every worker runs timers and requests"
             } else {
                 "start its service, or delete the queue if it is no longer needed"
             },
@@ -110,7 +111,8 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
         );
     }
 
-    if total.is_loss_recent {
+    // Retention deletes only the tasks of finished instances, such as the timers of their deadlines.
+    if total.is_loss_recent && !is_of_flow {
         // A warning would keep the cluster unhealthy for a day, whatever the operator does.
         add(
             Severity::Note,
@@ -163,6 +165,19 @@ mod tests {
             let unavailable = Vec::new();
             let queue = QueueDescription { queue: <_>::default(), partitions, unavailable };
             assert_eq!(Status::from(queue).state, state);
+        }
+    }
+
+    #[test]
+    fn a_loss_in_the_store_of_a_flow_is_a_finding_only_for_other_queues() {
+        for (name, count) in [("flow.pay.timer", 0), ("audit", 1)] {
+            let lost = QueuePartition { lost: 1, is_loss_recent: true, ..<_>::default() };
+            let partitions = vec![lost];
+            let queue = QueueDescription { queue: <_>::default(), partitions, unavailable: vec![] };
+            let mut status = Status::from(queue);
+            status.topic = "flow.pay.events".to_owned();
+            status.queue = name.to_owned();
+            assert_eq!(findings(&status).len(), count, "{name}");
         }
     }
 

@@ -17,7 +17,7 @@ steps:
   - {id: reserve-stock, action: reserve_stock, compensation: release_stock}
   - {id: approve, signal: approved, timeout: 5m, if: input.cents > 100000}
   - {id: charge-card, action: charge_card, compensation: refund_card}
-  - {id: ship, action: ship, attempts: 2}
+  - {id: ship, action: ship, pivot: true}
 ";
 
 type Order = Task<OrderPlaced>;
@@ -78,7 +78,7 @@ async fn release(task: Order, stocks: Stocks) -> Result<(), Nack> {
 async fn ship(task: Order, stocks: Stocks, State(bus): State<Bus>) -> Result<(), Nack> {
     let OrderPlaced { order, product, email, city, .. } = task.input;
     if city == "Atlantis" {
-        return Err(format!("no carrier delivers to {city}").into());
+        return Err(Nack::dead_letter(format!("no carrier delivers to {city}")));
     }
 
     stocks

@@ -65,6 +65,9 @@ pub struct Label {
 }
 
 impl Label {
+    /// The text of a stream whose start is not answered yet, by which a list selects it.
+    pub const PENDING: &'static str = "PENDING";
+
     /// The label of an event, if it has a valid one.
     #[must_use]
     pub fn of(record: &Record) -> Option<Self> {
@@ -89,7 +92,7 @@ impl Label {
     #[must_use]
     pub fn after_request(previous: Option<&Self>, now: TimestampMs) -> Self {
         let Some(previous) = previous else {
-            return Self { phase: Phase::Open, due: Some(now), text: String::new() };
+            return Self { phase: Phase::Open, due: Some(now), text: Self::PENDING.to_owned() };
         };
         Self { due: Some(previous.due.map_or(now, |due| due.min(now))), ..previous.clone() }
     }

@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::labelled::TENANT_HEADER;
+use super::labelled::{Labelled, TENANT_HEADER, tenant_hash};
 use super::{AUTHOR_HEADER, Expected, ID_HEADER, Label, REQUEST_HEADER, StreamError, Write};
 use crate::queue::TYPE_HEADER;
 use crate::record::{Record, RecordHeader};
@@ -57,6 +57,8 @@ pub(super) struct Checked {
     allowance: Vec<u8>,
     subject: String,
     units: u64,
+    /// The tenant of the author's login.
+    tenant: Option<String>,
 }
 
 /// What the index keeps of a stored request.
@@ -112,6 +114,7 @@ impl NewRequest {
             allowance: allowance(author, &subject),
             units: value_bytes.div_ceil(UNIT_BYTES).max(1) as u64,
             subject,
+            tenant: tenant.map(str::to_owned),
         };
         Ok(Write { request: Some(Box::new(request)), ..write })
     }
@@ -129,18 +132,18 @@ impl Write {
     /// [`Self::batch_with`].
     ///
     /// # Errors
-    /// The stream does not accept the subject, or the allowance is used up.
+    /// The stream does not accept the subject or the tenant, or the allowance is used up.
     pub fn admit_request(
         &self,
         head: u64,
-        label: Option<&Label>,
+        labelled: Option<&Labelled>,
         used_units: u64,
         now: TimestampMs,
     ) -> Result<Vec<RecordHeader>, StreamError> {
         let request = self.request.as_ref().expect("only a request has an allowance");
         let stream = self.stream.clone();
         let is_start = request.subject == START;
-        let is_open = label.is_some_and(|label| label.phase.is_open());
+        let label = labelled.map(|it| &it.label);
         if is_start && head > 0 {
             return Err(StreamError::Conflict {
                 stream,
@@ -148,7 +151,12 @@ impl Write {
                 actual: head,
             });
         }
-        if !is_start && !is_open {
+        if let Some(tenant) = &request.tenant
+            && labelled.is_some_and(|it| has_another_tenant(it, tenant))
+        {
+            return Err(RequestError::OtherTenant { stream, tenant: tenant.clone() }.into());
+        }
+        if !is_start && !label.is_some_and(accepts_requests) {
             return Err(RequestError::NotOpen { stream, actual: head }.into());
         }
 
@@ -160,6 +168,15 @@ impl Write {
         let label = Label::after_request(label, now);
         Ok(vec![header(REQUEST_HEADER, &used_units.to_string()), label.header()])
     }
+}
+
+/// A label without text only holds its stream. Nobody would answer a request to it.
+fn accepts_requests(label: &Label) -> bool {
+    label.phase.is_open() && !label.text.is_empty()
+}
+
+fn has_another_tenant(stream: &Labelled, tenant: &str) -> bool {
+    stream.tenant_hash != 0 && stream.tenant_hash != tenant_hash(tenant)
 }
 
 /// Identifies, within a stream, the requests that share one limit. No author can use up the
@@ -261,8 +278,14 @@ pub enum RequestError {
     #[op(InvalidAppend, tenant)]
     Tenant { tenant: String },
     #[error(
-        "stream {stream:?} is closed, has no label, or does not exist (its revision is {actual}): \
-         only an open stream accepts this request"
+        "stream {stream:?} belongs to another tenant than {tenant}: use a login with the stream's \
+         tenant, or with none"
+    )]
+    #[op(InvalidAppend, stream, tenant)]
+    OtherTenant { stream: String, tenant: String },
+    #[error(
+        "stream {stream:?} is closed, has no label with a text, or does not exist (its revision is \
+         {actual}): only an open stream accepts this request"
     )]
     #[op(StreamNotOpen, stream, actual)]
     NotOpen { stream: String, actual: u64 },

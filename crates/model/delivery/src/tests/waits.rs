@@ -260,3 +260,22 @@ fn a_listing_reads_parked_records_only_if_it_can_select_them() {
         assert_eq!(listing.into_page().records.len(), count, "{state:?}");
     }
 }
+
+#[test]
+fn a_deletion_makes_the_counts_of_later_queues_incomplete_and_a_restore_those_of_all() {
+    let ends = |it: &Partition| [A, B].map(|id| it.queues.get(id).unwrap().replayed_end());
+    let mut partition = Partition::new();
+    partition.publish(Event::default());
+    let log = partition.log();
+    assert_eq!(ends(&partition), [Offset::ZERO; 2]);
+
+    for ids in [vec![A], vec![A, B]] {
+        let queues = ids.into_iter().map(|id| (id, Offset::ZERO)).collect();
+        let sync = Command::Sync { counter: partition.queues.counter(), queues };
+        partition.queues.apply(&sync, log);
+    }
+    assert_eq!(ends(&partition), [Offset::ZERO, partition.end()]);
+
+    partition.queues.mark_restored(log);
+    assert_eq!(ends(&partition), [partition.end(); 2]);
+}

@@ -127,6 +127,11 @@ impl Dispatcher {
         let trace = meta.trace_context();
         let tenant = meta.tenant.clone();
         let call = Arc::new(Call { event, attempt, context: Arc::clone(&self.context) });
+        let origin = Arc::clone(&call);
+        let cause = move || {
+            let id = origin.event.meta().reply_id(&origin.context.group, 0, "", &[], "");
+            id.as_str().to_owned()
+        };
         let handling = async {
             let mut next = route.prepare(&call)?;
             for layer in self.layers.iter().rev() {
@@ -134,7 +139,7 @@ impl Dispatcher {
             }
             next.run().await
         };
-        trace.scope(handled::scope(tenant, handling)).instrument(span).await
+        trace.scope(handled::scope(tenant, cause, handling)).instrument(span).await
     }
 
     /// The handler of an event's type. Two topics may have unrelated types of the same name, so a

@@ -45,6 +45,6 @@ pub(super) fn admit(
     let mut requests = events.iter().filter_map(|(_, record)| Stored::of(record));
     let used_units = requests.rfind(|it| it.allowance == allowance).map_or(0, |it| it.used_units);
 
-    let label = Labelled::fold(events).map(|it| it.label);
-    Ok(write.admit_request(head_at(events.last()).revision, label.as_ref(), used_units, now)?)
+    let labelled = Labelled::fold(events);
+    Ok(write.admit_request(head_at(events.last()).revision, labelled.as_ref(), used_units, now)?)
 }

@@ -116,11 +116,22 @@ impl Nack {
         matches!(self.action, NackAction::DeadLetter)
     }
 
-    /// The pause that was passed to [`Self::retry_after`].
+    /// Whether the handler has called [`Self::defer`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_deferral(&self) -> bool {
+        matches!(self.action, NackAction::Defer(_))
+    }
+
+    /// The pause that was passed to [`Self::retry_after`], or that an open breaker needs.
     #[doc(hidden)]
     #[must_use]
     pub const fn retry_pause(&self) -> Option<Duration> {
-        if let NackAction::Retry(pause) = self.action { pause } else { None }
+        match self.action {
+            NackAction::Retry(pause) => pause,
+            NackAction::Suspend(pause) => Some(pause),
+            NackAction::DeadLetter | NackAction::Defer(_) => None,
+        }
     }
 }
 

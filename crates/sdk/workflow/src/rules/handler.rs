@@ -80,7 +80,9 @@ impl Handler {
             .map_err(|error| Nack::dead_letter(error).with_error_type("unparsable"))?;
         let meta = event.meta();
         let firing = Box::pin(self.fire(source, Trigger::new(&event, &original), &attempt));
-        meta.trace_context().scope(handled::scope(meta.tenant.clone(), firing)).await
+        // Rules give each request its id, so none is derived from a cause.
+        let firing = handled::scope(meta.tenant.clone(), String::new, firing);
+        meta.trace_context().scope(firing).await
     }
 
     async fn original(&self, copy: &Record) -> Result<Record, Nack> {

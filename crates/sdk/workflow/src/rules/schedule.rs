@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use quipu_client::stream::{Label, Page, Phase};
 use quipu_client::{Error, ErrorCode, NewRecord, NewTopic, Record, framework};
 use quipu_events::{Bus, BusError, Expected, add_envelope};
 use serde::Deserialize;
@@ -95,12 +96,19 @@ impl<'a> Ticker<'a> {
 
         let own = &self.schedule.cron;
         let Some(served) = page.events.last().and_then(Served::read) else {
-            self.set(page.head, now).await?;
+            self.set(&page, now).await?;
             return Ok(APPEND_PAUSE);
         };
         self.is_set |= served.cron.text == own.text && served.cron.zone_name == own.zone_name;
         if !self.is_set {
-            self.set(page.head, now.max(served.until)).await?;
+            self.set(&page, now.max(served.until)).await?;
+            if self.is_set && served.cron.last(served.until, now).is_some() {
+                let id = &self.schedule.id;
+                let since = timestamp(served.until)?;
+                tracing::warn!(
+                    "rule {id} has a new cron, and drops the ticks missed since {since}"
+                );
+            }
             return Ok(APPEND_PAUSE);
         }
 
@@ -113,10 +121,15 @@ impl<'a> Ticker<'a> {
     }
 
     /// Makes this process's expression count from `time` on.
-    async fn set(&mut self, head: u64, time: i64) -> Result<(), BusError> {
+    async fn set(&mut self, last: &Page, time: i64) -> Result<(), BusError> {
         let Schedule { id, cron, .. } = self.schedule;
-        let event = self.event(SET, cron, time)?;
-        if self.append(head, vec![event]).await? {
+        let mut event = self.event(SET, cron, time)?;
+        if last.events.iter().any(|it| it.request_subject().is_some()) {
+            // A request has started the stream. Left open, it would accept more and be overdue.
+            let label = Label { phase: Phase::Closed, due: None, text: String::new() };
+            event.headers.push(label.header());
+        }
+        if self.append(last.head, vec![event]).await? {
             self.is_set = true;
             tracing::info!(
                 "rule {id} follows cron {:?} in {} from now on",
@@ -177,6 +190,9 @@ impl Served {
             zone: String,
         }
 
+        if record.request_subject().is_some() {
+            return None;
+        }
         let data: Data = serde_json::from_slice(record.value.as_deref()?).ok()?;
         let cron = Cron::parse(&data.cron, &data.zone).ok()?;
         Some(Self { cron, until: data.time.parse::<Timestamp>().ok()?.as_second() })

@@ -91,8 +91,9 @@ impl Targets {
         let flow = self.flow(&request.flow);
         let key = trigger.key(&request.key)?;
         let input = trigger.input(request.input.as_ref())?;
-        flow.start(&input).key(key).await?;
-        Ok(Effect::Stored)
+        let id = self.request_id(trigger, &flow, &key, "start");
+        let sent = flow.start(&input).key(key).request_id(id).send().await?;
+        Ok(Effect::of(sent.is_duplicate))
     }
 
     async fn signal(
@@ -104,10 +105,12 @@ impl Targets {
         let flow = self.flow(&request.flow);
         let key = trigger.key(&request.key)?;
         let data = trigger.input(request.input.as_ref())?;
-        let id = self.request_id(trigger, &flow, &key, &format!("signal.{name}"));
+        // The id has the expression, because a loop over a map can give another value each time.
+        let input = request.input.as_ref().map_or("", |it| it.as_str().trim());
+        let id = self.request_id(trigger, &flow, &key, &format!("signal.{name} {input}"));
         let verb = Verb::Signal { name: name.to_owned(), data };
-        flow.send(&flow.id(&key), verb, Some(&id)).await?;
-        Ok(Effect::Stored)
+        let sent = flow.send(&flow.id(&key), verb, Some(&id)).await?;
+        Ok(Effect::of(sent.is_duplicate))
     }
 
     fn flow(&self, name: &str) -> Flow {

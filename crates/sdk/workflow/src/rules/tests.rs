@@ -159,7 +159,7 @@ async fn expressions_give_the_key_and_the_input_of_an_instance() {
 async fn a_key_that_is_invalid_or_in_use_gives_a_dead_letter() {
     let bus = Bus::memory("rules");
     let flow = review(&bus).await;
-    let values = [r#"{"n":7}"#, r#"{"n":"7"}"#, r#"{"n":""}"#, r#"{"n":1.5}"#, "{}", "text"];
+    let values = [r#"{"n":7}"#, r#"{"n":7}"#, r#"{"n":""}"#, r#"{"n":1.5}"#, "{}", "text"];
     run(&bus, "[{when: A, then: [{flow: review, key: event.data.n}]}]", values.map(typed)).await;
     assert_eq!(flow.get("7").await.unwrap().input, json!({"n": 7}));
     assert_eq!(records(&bus, "in.dlq").await.len(), values.len() - 1);
@@ -192,6 +192,35 @@ async fn a_backlog_of_signals_without_an_instance_waits_once_unless_they_are_opt
         assert_eq!(records(&bus, "B").await.len(), 3);
         assert_eq!(records(&bus, "in.dlq").await.len(), letters);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn signals_that_differ_only_in_their_input_are_each_sent_once() {
+    let bus = Bus::memory("rules");
+    let flow = Flow::new(&bus, "f");
+    let text = "{flow: f, steps: [{id: a, sleep: 1h}, {id: b, signal: s, timeout: 1h}]}";
+    Box::pin(flow.apply(text)).await.unwrap();
+    flow.start(&json!({})).key("k").await.unwrap();
+
+    let signals = ["{'n': 1}", "{'n': 2}"]
+        .map(|it| json!({"signal": "s", "flow": "f", "key": "event.key", "input": it}));
+    let rules = json!([{"when": "A", "then": signals}]).to_string();
+    run(&bus, &rules, ["{}"; 2].map(|it| typed(it).header("ce_id", "1"))).await;
+    let stored = records(&bus, flow.store()).await;
+    assert_eq!(stored.iter().filter(|it| it.request_subject() == Some("signal.s")).count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_closes_a_stream_that_a_request_has_started() {
+    let bus = Bus::memory("rules");
+    let store = "schedule.rules";
+    super::schedule::ensure_store(&bus, store).await.unwrap();
+    let streams = bus.client().streams();
+    let start = NewRecord::new(store, "{}");
+    Box::pin(streams.request(store, "s", "start", Expected::Any, start)).await.unwrap();
+
+    serve(&bus, "[{id: s, cron: '0 3 * * *', then: [B]}]", &[], 10).await;
+    assert_eq!(streams.label(store, "s").await.unwrap().label.unwrap().to_string(), "closed -");
 }
 
 #[tokio::test(start_paused = true)]

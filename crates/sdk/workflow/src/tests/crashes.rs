@@ -12,11 +12,11 @@ use crate::history::History;
 /// One queue serves all tasks, so that a seed determines the order of deliveries.
 const FLOW: &str = "flow: f
 steps:
-- {id: a, action: x, compensation: x, attempts: 2}
+- {id: a, action: x, compensation: {action: x, attempts: 2}, attempts: 2}
 - id: both
   parallel:
-  - {id: b, action: x, compensation: x, attempts: 2}
-  - {id: c, action: x, compensation: x, attempts: 1}";
+  - {id: b, action: x, compensation: {action: x, attempts: 2}, attempts: 2}
+  - {id: c, action: x, compensation: {action: x, attempts: 1}, attempts: 1}";
 
 /// The last thing that a worker has done with its record.
 enum Stage {
@@ -54,7 +54,7 @@ impl World {
                 let (task, error) = (flow.task(&history, revision, ()), String::new());
                 let (outcome, has_effect) = match self.below(8) {
                     0 => (Outcome::Failed { error, is_final: false }, false),
-                    1 => (Outcome::Unknown { error }, self.below(2) == 0),
+                    1 => (Outcome::Unknown { error, is_final: false }, self.below(2) == 0),
                     _ => (Outcome::Succeeded(Value::Null), true),
                 };
                 let mut effect = has_effect.then_some((task.step, self.time));

@@ -28,6 +28,21 @@ async fn an_instance_keeps_its_version_and_names_the_action_that_a_release_dropp
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_definition_accepts_no_request() -> Result<()> {
+    let test = Test::start(OLD, json!({})).await?;
+    let flow = &test.flow;
+    let store = &flow.0.definitions;
+    let (_, definition) = flow.definition().await?;
+    let forged = NewRecord::new(store, json!(*definition).to_string().replace("old", "forged"));
+    let result = flow.client().streams().request(store, "f", "retry", Expected::Any, forged).await;
+    assert_eq!(code(result), Some(ErrorCode::StreamNotOpen));
+
+    assert_eq!(flow.definition().await?, (1, definition));
+    assert_eq!(Vec::from_iter(flow.actions().await?), ["old"]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unreadable_input_fails_only_an_instance_of_the_workers_own_version() -> Result<()> {
     let test = Test::start(OLD, json!("text")).await?;
     let flow = &test.flow;
@@ -40,22 +55,25 @@ async fn an_unreadable_input_fails_only_an_instance_of_the_workers_own_version()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_event_defers_a_task_and_missing_history_dead_letters_it() -> Result<()> {
-    let test = Test::start(OLD, json!({})).await?;
-    let (client, store) = (test.flow.client(), test.flow.store());
-    let newer = NewRecord::new(store, r#"{"type":"FlowPaused","state":"RUNNING","version":1}"#);
-    client.streams().append(store, "1", Expected::Any, vec![newer]).await?;
-    assert_eq!(
-        code(test.prepare(&test.receive("old").await?).await),
-        Some(ErrorCode::LevelUnsupported)
-    );
-    let error = test.flow.terminate("1").await.unwrap_err().to_string();
-    assert!(error.contains("quipu stream delete north.flow.f.events"), "{error}");
-    let locked = test.receive("old").await?;
-    assert_eq!(locked.deliveries, 1);
-    client.admin().force_delete_records(store, locked.record.partition, Some(1)).await?;
-    assert_eq!((test.prepare(&locked).await?, test.unsettled().await?), (None, 0));
-    assert!(client.replay(&format!("{store}.dlq")).open().await?.next().await.is_some());
+async fn an_unreadable_event_defers_a_task_until_the_instance_is_terminated() -> Result<()> {
+    for role in [Role::Reader, Role::Writer] {
+        let test = Test::start(OLD, json!({})).await?;
+        let flow = &test.flow;
+        let newer = NewRecord::new(flow.store(), r#"{"type":"New","state":"RUNNING","version":1}"#);
+        flow.client().streams().append(flow.store(), "1", Expected::Any, vec![newer]).await?;
+        let prepared = test.prepare(&test.receive("old").await?).await;
+        assert_eq!(code(prepared), Some(ErrorCode::LevelUnsupported));
+        assert_eq!(flow.get_even_if_undefined("1").await?.verbs, ["terminate"]);
+
+        test.act_as(role);
+        flow.terminate("1").await?;
+        assert_eq!(test.prepare(&test.receive(REQUEST).await?).await?, None);
+        assert_eq!(flow.get("1").await?.state, Terminated);
+
+        let locked = test.receive("old").await?;
+        assert_eq!(locked.deliveries, 1);
+        assert_eq!((test.prepare(&locked).await?, test.unsettled().await?), (None, 0));
+    }
     Ok(())
 }
 
@@ -86,7 +104,7 @@ async fn an_instance_can_be_terminated_after_its_definition_was_deleted() -> Res
         }
         let error = flow.get("1").await.unwrap_err().to_string();
         assert!(error.contains("quipu flow terminate"), "{error}");
-        assert_eq!(flow.terminate("1").await?, Terminated);
+        assert_eq!(flow.terminate("1").await?.state, Some(Terminated));
         assert_eq!(flow.get("1").await?.state, Terminated);
     }
     Ok(())

@@ -245,6 +245,7 @@ fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
         partition: partition.get(),
         cursor: summary.cursor.get(),
         floor: summary.floor.get(),
+        replayed_end: summary.replayed_end.get(),
         backlog: summary.backlog,
         ready: summary.ready,
         locked: summary.locked,

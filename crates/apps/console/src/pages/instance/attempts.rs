@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use quipu_workflow::{FlowEvent, Instance, Purpose};
+use quipu_workflow::{FlowEvent, FlowState, Instance, Purpose};
 
 use crate::parts::Tone;
 use crate::shown;
@@ -29,15 +29,15 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
     for (index, entry) in instance.history.iter().enumerate() {
         let FlowEvent::Task(task) = &entry.event else { continue };
         let Some(step) = task.step.as_deref() else { continue };
-        if task.purpose == Purpose::Reminder {
-            continue;
-        }
 
-        // A task without a result ends when its step or the instance moves on.
+        // A task without a result ends when its step moves on, or the instance no longer waits for it.
+        let ends_tasks = |state: FlowState| {
+            state != entry.state && (state == FlowState::Compensating || state.is_finished())
+        };
         let result = results.get(&Some(entry.revision)).copied().or_else(|| {
             instance.history[index + 1..]
                 .iter()
-                .find(|later| later.event.step() == Some(step) || later.state != entry.state)
+                .find(|later| later.event.step() == Some(step) || ends_tasks(later.state))
         });
         let (tone, error) = match result.map(|it| &it.event) {
             Some(

@@ -1,10 +1,30 @@
 use super::*;
-use crate::ErrorCode;
+use crate::{ErrorCode, Offset};
 
 fn request(subject: &str, value_bytes: usize) -> NewRequest {
     let value = Some(vec![7_u8; value_bytes].into());
     let event = Record { value, headers: vec![header(ID_HEADER, "1")], ..Record::default() };
     NewRequest { stream: "s".into(), expected: Expected::Any, subject: subject.into(), event }
+}
+
+fn open_stream(tenant: Option<&str>) -> Labelled {
+    let headers = Vec::from_iter(tenant.map(|tenant| header(TENANT_HEADER, tenant)));
+    let first = Record { headers, ..Record::default() };
+    Labelled { label: "open - RUNNING".parse().unwrap(), ..Labelled::new(Offset::ZERO, &first) }
+}
+
+#[test]
+fn a_login_with_a_tenant_does_not_reach_the_stream_of_another() {
+    for (login, owner, code) in [
+        (Some("north"), Some("south"), Some(ErrorCode::InvalidAppend)),
+        (Some("north"), Some("north"), None),
+        (Some("north"), None, None),
+        (None, Some("south"), None),
+    ] {
+        let write = request("cancel", 0).check("ana", login).unwrap();
+        let result = write.admit_request(1, Some(&open_stream(owner)), 0, TimestampMs::new(1));
+        assert_eq!(result.err().map(|it| it.code()), code, "{login:?} {owner:?}");
+    }
 }
 
 #[test]
@@ -32,7 +52,7 @@ fn an_allowance_belongs_to_one_author_and_one_kind_of_subject() {
 
 #[test]
 fn a_request_uses_its_allowance_by_its_size() {
-    let open: Label = "open -".parse().unwrap();
+    let open = open_stream(None);
     for (value_bytes, units) in [(0, 1), (4_096, 1), (4_097, 2), (VALUE_BYTES_MAX, 16)] {
         let write = request("cancel", value_bytes).check("ana", None).unwrap();
         let admit = |used| write.admit_request(1, Some(&open), used, TimestampMs::new(1));
