@@ -1,7 +1,6 @@
 flow: patient-admission
 name: Patient Admission Workflow
 description: Complete patient admission process
-compensate_failed_step: true
 steps:
   - id: check-bed-availability
     name: Check Bed Availability
@@ -16,6 +15,7 @@ steps:
     name: Assign Bed to Patient
     action: assign_bed
     compensation: unassign_bed
+    pauses: [100ms, 1s]
   - id: notify-ward
     name: Notify Ward Staff
     action: notify_ward_staff

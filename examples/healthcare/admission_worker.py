@@ -6,7 +6,7 @@ The third step fails for the ward `closed`. Each step records its effect in the 
 import asyncio
 import sys
 
-from quipu import EventStore, Reject, get_workflow_engine
+from quipu import EventStore, get_workflow_engine
 
 admissions = EventStore("admissions")
 pause = float(sys.argv[1]) if sys.argv[1:] else 0
@@ -31,7 +31,7 @@ async def create_admission(context, input_data):
 
 async def assign_bed(context, input_data):
     if context["ward_id"] == "closed":
-        raise Reject("the ward is closed")
+        raise RuntimeError("the ward is closed")
     return await record(context, "BedAssigned", {"bed_id": input_data["bed_id"]})
 
 

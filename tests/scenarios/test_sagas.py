@@ -39,19 +39,20 @@ def test_an_admission_with_the_documented_rights_has_each_effect_once_when_its_l
         return asyncio.run(WorkflowEngine().start_workflow("patient-admission", tenant, context, key="P-7"))
 
     flow = "flow.patient-admission"
-    starting = [f"publish:{flow}.events", f"subscribe:{flow}.events", f"subscribe:{flow}.definition"]
+    working = [f"publish:{flow}.events", f"subscribe:{flow}.events", f"subscribe:{flow}.definition"]
+    starter = cluster.login("clerk", f"request:{flow}.events/start")
     deployer = cluster.login("deployer", *(f"{it}:{flow}.*" for it in ("create", "publish", "subscribe", "join")))
-    ward = cluster.login("ward", *starting, f"join:{flow}.*", "publish:admissions", "create:admissions")
+    ward = cluster.login("ward", *working, f"join:{flow}.*", "publish:admissions", "create:admissions")
     cluster.run(["quipu", "flow", "apply", HEALTHCARE / "admission.yaml"], **deployer)
     definition = cluster.events(f"{flow}.definition")[-1]["value"]
     assert (definition["name"], len(definition["steps"])) == ("Patient Admission Workflow", 4)
     assert definition["description"] == "Complete patient admission process"
 
-    clerk = cluster.python(HEALTHCARE / "admission.py", "north", "P-7", "east", **cluster.login("clerk", *starting))
+    clerk = cluster.python(HEALTHCARE / "admission.py", "north", "P-7", "east", **starter)
     until("the start", lambda: "P-7" in str(cluster.query("flow", "list", "patient-admission")))
     assert start("north") == "patient-admission/P-7"
     instance = cluster.query("flow", "get", "patient-admission/P-7")
-    assert (instance["state"], instance["tenant"]) == ("RUNNING", "north")
+    assert (instance["state"], instance["tenant"]) == ("PENDING", "north")
 
     leader = cluster.leader_of(f"{flow}.events", EventStore(f"{flow}.events").get_events("P-7")[0].partition)
     worker = cluster.python(HEALTHCARE / "admission_worker.py", "2", **ward)
@@ -75,7 +76,7 @@ def test_steps_are_undone_in_reverse_with_their_data_and_a_consumer_sees_it(clus
         calls.append((f"undo {context.step_id} of {context['patient']}", output))
 
     steps = [{"id": it, "action": "do", "compensation": "undo"} for it in ("one", "two")]
-    steps += [{"id": it, "action": "do"} for it in ("three", "four")]
+    steps += [{"id": "three", "action": "do", "compensation": "none"}, {"id": "four", "action": "do"}]
     apply(cluster, "transfer", *steps)
     calls = []
     assert play("transfer", do, undo, patient="P")["state"] == "COMPENSATED"
@@ -91,7 +92,9 @@ def test_steps_are_undone_in_reverse_with_their_data_and_a_consumer_sees_it(clus
 
     apply(cluster, "transfer", *steps, compensation=False)
     calls = []
-    assert play("transfer", do, undo, patient="P")["state"] == "FAILED"
+    paused = play("transfer", do, undo, patient="P")
+    assert paused["state"] == "PAUSED"
+    assert asyncio.run(WorkflowEngine().cancel_workflow(paused["id"])) == "FAILED"
     assert [it[0] for it in calls] == ["one", "two", "three", "four"]
 
 

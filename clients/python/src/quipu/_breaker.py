@@ -15,7 +15,10 @@ State = Literal["closed", "open", "half-open"]
 
 
 class CircuitBreakerOpenError(Defer):
-    """The function was not called. A handler that raises this defers its event for `pause` seconds."""
+    """The function was not called. A handler that raises this defers its event for `pause` seconds.
+
+    In a saga, it is a failed attempt, because an earlier call of the action may have had its effect.
+    """
 
     def __str__(self) -> str:
         return f"the circuit breaker is open: retry in {self.pause:.1f} s"

@@ -9,11 +9,13 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, log, retry
+from ._ids import DerivedIds
 
 
 class Cause(NamedTuple):
     event_id: str
     correlation_id: str | None
+    request_ids: DerivedIds
 
 
 # The event or task that is being handled. It is the cause of the events that its handler publishes.
@@ -21,7 +23,10 @@ handled: ContextVar[Cause | None] = ContextVar("handled", default=None)
 
 
 class Reject(Exception):
-    """Raise it to fail without a retry. A handler's event becomes a dead letter, and a saga's step fails."""
+    """Raise it to fail without a retry. A handler's event becomes a dead letter, and a saga's step fails.
+
+    In a saga, it also states that this attempt had no effect, and needs no compensation.
+    """
 
 
 class Defer(Exception):
@@ -90,6 +95,7 @@ class Event:
         event_id: The same for each delivery, and for the copies that a retried publish has stored.
         deliveries: Counts from 1.
         version: In a store, the revision of the event in the stream `aggregate_id`.
+        author: In a store, the login that stored the event. `source_user_id` is only what a publisher claims.
         record: The record as the HTTP API returns it.
     """
 
@@ -113,6 +119,7 @@ class Event:
             name = "StreamDeleted"
         self.event_type = None if name is None else TypeName(name)
         self.version: int | None = record.get("revision")
+        self.author: str | None = record.get("author")
         self.aggregate_id, self.aggregate_type = self.key, attribute("aggregatetype", "ce_aggregatetype")
         self.tenant_id = attribute("tenant", "ce_tenant")
         self.source_service = attribute("source", "ce_source")

@@ -7,12 +7,16 @@ from concurrent.futures import CancelledError, Future
 from dataclasses import dataclass
 from typing import Any
 
-from ._event import Cause, Lock, Reject, failure
-from ._http import Nodes, log, route
+from ._breaker import CircuitBreakerOpenError
+from ._event import Cause, Defer, Lock, Reject, failure
+from ._http import Nodes, QuipuError, log, route
+from ._ids import DerivedIds
 from ._publish import encode
-from ._worker import CONCURRENCY_MAX, POLL_WAIT, Job, Source
+from ._worker import CONCURRENCY_MAX, POLL_WAIT, Job, Source, pause_of
 
 Action = Callable[[Any, dict[str, Any]], object]
+# No valid result is this large. A proxy may close the connection for one, which would look like an outage.
+RESULT_BYTES_MAX = 512 << 10
 
 
 class WorkflowContext(dict[str, Any]):
@@ -23,6 +27,7 @@ class WorkflowContext(dict[str, Any]):
     Attributes:
         version: That of the definition with which the instance started.
         outputs: Those of the earlier steps, by their ids.
+        item: In a step with `for_each`, the item to work on or to undo. `item_index` counts from 0.
     """
 
     def __init__(self, task: dict[str, Any]) -> None:
@@ -35,6 +40,9 @@ class WorkflowContext(dict[str, Any]):
         self.step_id: str = task["step"]
         self.attempt: int = task["attempt"]
         self.outputs: dict[str, Any] = task["outputs"]
+        item = task.get("item") or {}
+        self.item: Any = item.get("value")
+        self.item_index: int | None = item.get("index")
 
 
 def fields(name: str, value: Any) -> dict[str, Any]:
@@ -48,20 +56,24 @@ class TaskLock(Lock):
 
     def send(self, verdict: str, details: dict[str, Any], timeout: float) -> None:
         body = encode({"receipt": self.receipt, "result": verdict, **details}).encode()
+        if len(body) > RESULT_BYTES_MAX:
+            raise ValueError("it exceeds 64 KiB: store it elsewhere and pass a reference")
         self.nodes.send("POST", f"{self.path}/results", content=body, timeout=timeout)
 
 
 class Task(Job):
     def __init__(self, task: dict[str, Any], lock: Lock, action: Action) -> None:
         name = f"{task['action']} of {task['instance']}"
-        super().__init__(name, Cause(task["id"], task["correlation_id"]), lock, task["timeout_ms"] / 1000)
+        cause = Cause(task["id"], task["correlation_id"], DerivedIds(task["effect_key"]))
+        super().__init__(name, cause, lock, task["timeout_ms"] / 1000)
         self.task, self.action = task, action
         self.output: Future[object] = Future()
 
     def call(self) -> object:
         task = self.task
         if undo := task.get("undo"):
-            data = fields(task["step"], undo.get("output"))
+            # The step of an item is `ID[INDEX]`.
+            data = fields(task["step"].partition("[")[0], undo.get("output"))
         else:
             data = fields("input", task["input"])
             for step, output in task["outputs"].items():
@@ -76,14 +88,20 @@ class Task(Job):
         self.output.set_result(result)
         return result
 
+    def defer(self, deferral: Defer) -> None:
+        if not isinstance(deferral, CircuitBreakerOpenError):
+            return super().defer(deferral)
+        log.warning("attempt %d of %s failed: %s", self.task["attempt"], self.name, deferral)
+        self.settle("failed", error=describe(deferral), pause=pause_of(deferral))
+
     def finish(self, error: BaseException | None) -> None:
         if error is None:
             return self.succeed()
         trace = None if isinstance(error, Reject) else error
         log.warning("attempt %d of %s failed: %s", self.task["attempt"], self.name, error, exc_info=trace)
+        self.settle("rejected" if isinstance(error, Reject) else "failed", error=describe(error))
         if isinstance(error, Exception) and not isinstance(error, TimeoutError | CancelledError):
-            return self.settle("failed", error=describe(error), is_final=isinstance(error, Reject))
-        self.settle("unknown", error=describe(error))
+            return
         # The action may still be running. If it succeeds after its compensation, it is compensated again.
         self.output.add_done_callback(lambda _: threading.Thread(target=self.succeed, daemon=True).start())
 
@@ -93,9 +111,10 @@ class Task(Job):
             self.lock.settle("succeeded", output=self.output.result())
         except Exception as error:
             log.error("cannot store the output of %s: %s", self.name, error)
-            # The action has had its effect, so it must be compensated.
+            # The action has had its effect. If the output is at fault, another attempt would only repeat that.
+            is_outage = isinstance(error, QuipuError) and (error.is_transient or error.problem["status"] == 401)
             self.lock.is_held = True
-            self.settle("unknown", error=f"cannot store the output: {describe(error)}")
+            self.settle("failed", error=f"cannot store the output: {describe(error)}", is_final=not is_outage)
 
 
 def describe(error: BaseException) -> str:
@@ -124,6 +143,6 @@ class Tasks(Source):
         return [Task(it, TaskLock(nodes, self.path, it), self.actions[it["action"]]) for it in tasks]
 
     def tend(self, nodes: Nodes) -> None:
-        """Runs the timers, and shows operators that the actions have a worker."""
+        """Answers requests, runs the timers, and shows operators that the actions have a worker."""
         self.poll(nodes, "tasks", 0, actions=[], max=CONCURRENCY_MAX)
         self.poll(nodes, "wait", 0, actions=list(self.actions))

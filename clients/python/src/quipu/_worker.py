@@ -23,6 +23,7 @@ from typing import Any
 
 from ._event import Cause, Defer, Event, Lock, Reject, failure, handled
 from ._http import RESPONSE_WAIT, Nodes, QuipuError, duration, in_seconds, log, nodes, route, start_point
+from ._ids import DerivedIds
 
 Handler = Callable[[Event], object]
 POLL_WAIT = 10
@@ -55,6 +56,9 @@ class Job(ABC):
     def finish(self, error: BaseException | None) -> None:
         """Reports how the handler has ended."""
 
+    def defer(self, deferral: Defer) -> None:
+        self.settle("defer", pause=pause_of(deferral))
+
     def settle(self, verdict: str, **details: Any) -> None:
         try:
             self.lock.settle(verdict, **details)
@@ -62,10 +66,16 @@ class Job(ABC):
             log.error("cannot send %r for %s, so it may be delivered again: %s", verdict, self.name, error)
 
 
+def pause_of(deferral: Defer) -> str:
+    return duration(min(max(PAUSE_MIN, in_seconds(deferral.pause)), PAUSE_MAX))
+
+
 class Delivery(Job):
-    def __init__(self, record: dict[str, Any], lock: Lock, handler: Handler) -> None:
-        self.event, self.handler, self.is_alone = Event(record, lock), handler, record["alone"]
-        super().__init__(str(self.event), Cause(self.event.event_id, self.event.correlation_id), lock)
+    def __init__(self, record: dict[str, Any], lock: Lock, queue: str, handler: Handler) -> None:
+        event = Event(record, lock)
+        self.event, self.handler, self.is_alone = event, handler, record["alone"]
+        ids = DerivedIds(queue, event.topic, event.key, event.event_type, event.source_service, event.event_id)
+        super().__init__(str(event), Cause(event.event_id, event.correlation_id, ids), lock)
 
     def call(self) -> object:
         return self.handler(self.event)
@@ -139,7 +149,7 @@ class Subscription(Source):
 
     def receive(self, nodes: Nodes, count: int) -> list[Job]:
         records = self.poll(nodes, "receive", 0, max=count)["records"]
-        return [Delivery(it, Lock(nodes, self.path, it), self.handler) for it in records]
+        return [Delivery(it, Lock(nodes, self.path, it), self.queue, self.handler) for it in records]
 
 
 class Worker:
@@ -271,7 +281,7 @@ class Worker:
         try:
             error = self.supervise(job)
             if isinstance(error, Defer):
-                job.settle("defer", pause=duration(min(max(PAUSE_MIN, in_seconds(error.pause)), PAUSE_MAX)))
+                job.defer(error)
             else:
                 job.finish(error)
                 if isinstance(error, SystemExit):
