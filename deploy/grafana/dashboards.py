@@ -550,12 +550,23 @@ APPLICATIONS = Dashboard(
 ANY_JOB = 'cluster=~"$cluster"'
 FLOW_QUEUE = f'{CLUSTER},topic=~"(.+[.])?flow[.][^.]+[.]events"'
 
+
+def streams(phases):
+    selector = f'{CLUSTER},phase=~"{phases}",topic!~"(.+[.])?flow[.][^.]+[.]definition"'
+    return [Query(f"sum by (topic) (quipu_streams{{{selector}}})", "{{topic}}")]
+
+
 WORKFLOWS = Dashboard(
     "quipu-workflows", "Quipu / Workflows",
     "Flows, rules and streams. The panels of a feature that is not in use are empty.",
     [JOB, CLUSTERS],
     [
         Row("Flows", [
+            graph("Unfinished instances", streams("open|stuck"), "The open streams of each store.", width=8),
+            graph("Stuck instances", streams("stuck"), "Paused, or with a failed compensation.",
+                  width=8, runbooks=["StreamsStuck"]),
+            graph("Overdue instances", streams("overdue"), "The next event is more than five minutes late.",
+                  width=8, runbooks=["StreamsOverdue"]),
             graph("Transitions by state", [
                 Query(rate("quipu_workflow_transitions_total", ANY_JOB, "workflow, state"), "{{workflow}} {{state}}"),
             ], "Instances that entered each state.", "ops", width=12, stack=True),

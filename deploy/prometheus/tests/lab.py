@@ -112,7 +112,7 @@ class Lab:
     def _workflows(self):
         flow, rules = self.dir / "review.yml", self.dir / "rules.yml"
         flow.write_text("{flow: review, steps: [{id: check, action: check}]}")
-        rules.write_text("[{when: PermitFiled, then: [{flow: review}]}]")
+        rules.write_text("[{when: PermitFiled, then: [{flow: review, key: event.id}]}]")
         self.run("flow", "apply", flow)
         self.run("topic", "create", "permits", "--partitions", 1)
         process = self.start(["quipu", "rules", "run", rules, "--topic=permits", "--metrics", self.rules_page], "rules.log")

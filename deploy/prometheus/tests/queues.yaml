@@ -123,6 +123,23 @@ tests:
         eval_time: 25m
         exp_alerts: []
 
+  - name: 'QueueLostData: in the store of a flow, only for the queues of other services'
+    interval: 1m
+    input_series:
+      - series: 'quipu_queue_lost_total{cluster="a",topic="flow.pay.events",queue="flow.pay.timer"}'
+        values: '0x30 40x40'
+      - series: 'quipu_queue_lost_total{cluster="a",topic="flow.pay.events",queue="audit"}'
+        values: '0x30 40x40'
+    alert_rule_test:
+      - alertname: QueueLostData
+        eval_time: 32m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: critical, cluster: a, topic: flow.pay.events, queue: audit}
+            exp_annotations:
+              summary: 'Records of flow.pay.events were deleted before queue audit settled them'
+              description: 'In the last fifteen minutes, retention or a manual trim deleted about 40 records of topic flow.pay.events that queue audit had not settled.'
+              runbook_url: https://quipu.example/docs/runbooks/QueueLostData.md
+
   - name: 'QueueLostData: a loss before the first scrape of a new leader'
     interval: 1m
     input_series:

@@ -6,7 +6,7 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
-  - name: 'CompensationFailed: the first failure of a process, and its reminder'
+  - name: 'CompensationFailed: the first failure of a process, and a later one'
     interval: 1m
     input_series:
       - series: 'quipu_workflow_transitions_total{cluster="a",workflow="admission",state="COMPENSATION_FAILED"}'
@@ -46,6 +46,56 @@ tests:
     alert_rule_test:
       - alertname: CompensationFailed
         eval_time: 15m
+        exp_alerts: []
+
+  - name: 'StreamsStuck: sums the leaders, and lasts until the last instance continues'
+    interval: 1m
+    input_series:
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="stuck",instance="quipu-1"}'
+        values: '0x5 1x60 0x5'
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="stuck",instance="quipu-2"}'
+        values: '0x5 2x60 0x5'
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="open",instance="quipu-1"}'
+        values: '900x72'
+    alert_rule_test:
+      - alertname: StreamsStuck
+        eval_time: 6m
+        exp_alerts: []
+      - alertname: StreamsStuck
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: flow.pay.events}
+            exp_annotations:
+              summary: 'Instances in flow.pay.events wait for an operator'
+              description: '3 instance(s) in flow.pay.events are paused or have a failed compensation. They continue only after an operator acts.'
+              runbook_url: https://quipu.example/docs/runbooks/StreamsStuck.md
+      - alertname: StreamsStuck
+        eval_time: 68m
+        exp_alerts: []
+
+  - name: 'StreamsOverdue: sums the leaders, and lasts until the last instance continues'
+    interval: 1m
+    input_series:
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="overdue",instance="quipu-1"}'
+        values: '0x5 1x60 0x5'
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="overdue",instance="quipu-2"}'
+        values: '0x5 2x60 0x5'
+      - series: 'quipu_streams{cluster="a",topic="flow.pay.events",phase="open",instance="quipu-1"}'
+        values: '900x72'
+    alert_rule_test:
+      - alertname: StreamsOverdue
+        eval_time: 6m
+        exp_alerts: []
+      - alertname: StreamsOverdue
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {component: quipu, severity: warning, cluster: a, topic: flow.pay.events}
+            exp_annotations:
+              summary: 'Instances in flow.pay.events are overdue'
+              description: 'The next event of 3 instance(s) in flow.pay.events is more than five minutes late. A worker is missing or too slow, or a task is lost.'
+              runbook_url: https://quipu.example/docs/runbooks/StreamsOverdue.md
+      - alertname: StreamsOverdue
+        eval_time: 68m
         exp_alerts: []
 
   - name: 'WorkflowStuck: only the queues of flows whose tasks keep waiting'

@@ -161,12 +161,15 @@ groups:
           runbook_url: https://quipu.example/docs/runbooks/QueueFull.md
 
       # A new leader starts a series, whose first sample may already include a loss.
+      # A flow's own queues lose only the tasks of finished instances.
       - alert: QueueLostData
         expr: |-
           sum by (cluster, topic, queue) (
             (quipu_queue_lost_total unless last_over_time(quipu_queue_lost_total[10m] offset 15m))
             or increase(quipu_queue_lost_total[15m])
           ) > 0
+          unless on (cluster, topic, queue)
+            last_over_time(quipu_queue_lost_total{topic=~"(.+[.])?flow[.][^.]+[.]events",queue=~"(.+[.])?flow[.].+"}[15m])
         labels:
           severity: critical
           component: quipu
@@ -645,6 +648,28 @@ groups:
           summary: 'Workflow {{ $labels.workflow }} could not be undone'
           description: '{{ $value | humanize }} compensation(s) of workflow {{ $labels.workflow }} failed in the last five minutes. Its changes stay partly undone until an operator acts.'
           runbook_url: https://quipu.example/docs/runbooks/CompensationFailed.md
+
+      - alert: StreamsStuck
+        expr: sum by (cluster, topic) (quipu_streams{phase="stuck"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Instances in {{ $labels.topic }} wait for an operator'
+          description: '{{ $value }} instance(s) in {{ $labels.topic }} are paused or have a failed compensation. They continue only after an operator acts.'
+          runbook_url: https://quipu.example/docs/runbooks/StreamsStuck.md
+
+      - alert: StreamsOverdue
+        expr: sum by (cluster, topic) (quipu_streams{phase="overdue"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Instances in {{ $labels.topic }} are overdue'
+          description: 'The next event of {{ $value }} instance(s) in {{ $labels.topic }} is more than five minutes late. A worker is missing or too slow, or a task is lost.'
+          runbook_url: https://quipu.example/docs/runbooks/StreamsOverdue.md
 
       - alert: WorkflowStuck
         expr: max by (cluster, topic, queue) (quipu_queue_oldest_seconds{topic=~"(.+[.])?flow[.][^.]+[.]events"}) > 60
