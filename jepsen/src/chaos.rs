@@ -17,7 +17,7 @@ use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
 use crate::patience::Patience;
 use crate::say::say;
-use crate::services::{BEHAVIORS, QUEUE_BEHAVIORS, STREAM_BEHAVIOR, Services};
+use crate::services::{BEHAVIORS, QUEUE_BEHAVIORS, SAGA_BEHAVIORS, STREAM_BEHAVIOR, Services};
 use crate::transactions::{self, Transactions};
 use crate::workload::{self, Workload};
 
@@ -139,6 +139,7 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     behaviors.extend(BEHAVIORS.into_iter().filter(|_| state.has_services()));
     behaviors.extend(QUEUE_BEHAVIORS.into_iter().filter(|_| state.has_queues()));
     behaviors.extend(state.has_streams().then_some(STREAM_BEHAVIOR));
+    behaviors.extend(SAGA_BEHAVIORS.into_iter().filter(|_| state.has_sagas()));
     let services =
         (!behaviors.is_empty()).then(|| Services::start(behaviors, &recorder, &cluster, &dir));
     let services = services.transpose()?;
@@ -179,6 +180,7 @@ pub fn workloads_of(condition: Condition) -> Vec<&'static str> {
         Condition::Services => BEHAVIORS.map(|it| it.name).to_vec(),
         Condition::Queues => QUEUE_BEHAVIORS.map(|it| it.name).to_vec(),
         Condition::Streams => vec![STREAM_BEHAVIOR.name],
+        Condition::Sagas => SAGA_BEHAVIORS.map(|it| it.name).to_vec(),
         Condition::Transactions => vec![transactions::GROUP],
         Condition::Grown
         | Condition::WrongClocks
@@ -212,7 +214,8 @@ fn initial_state(options: &Options) -> InitialState {
 
 /// Returns the reason why the clocks must be correct in this run, if any.
 fn clocks_obstacle(options: &Options) -> Option<String> {
-    if matches!(&options.conditions, Conditions::Exactly(all) if all.contains(&Condition::Queues)) {
+    let uses_queues = |it: &Condition| matches!(it, Condition::Queues | Condition::Sagas);
+    if matches!(&options.conditions, Conditions::Exactly(all) if all.iter().any(uses_queues)) {
         return Some("with queues, they would make records early or late".to_owned());
     }
     if patience_for(&options.kinds) == Patience::Patient {

@@ -26,6 +26,7 @@ mod replicas;
 mod report;
 mod retention;
 mod run;
+mod sagas;
 mod sends;
 mod services;
 mod stalls;
@@ -99,6 +100,7 @@ impl Checker {
             Box::new(services::Services::default()),
             Box::new(queues::Queue::default()),
             Box::new(streams::Streams::default()),
+            Box::new(sagas::Sagas::default()),
             Box::new(transactions::Transactions::default()),
         ];
         Self {

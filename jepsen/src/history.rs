@@ -13,8 +13,9 @@ mod writer;
 pub use call::{Acks, Call, Membership, Stamp, Starts, Value};
 pub use event::{Event, Line};
 pub use observation::{
-    CommittedRead, Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, ServiceSeen, SizeSeen,
-    Stage, Step, StreamStep, TopicSettings, TransactionStep, TrimCause, Trimmed,
+    CommittedRead, Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, SagaAction, SagaStep,
+    ServiceSeen, SizeSeen, Stage, Step, StreamStep, TopicSettings, TransactionStep, TrimCause,
+    Trimmed,
 };
 pub use outcome::{Batch, Effect, Failure, Outcome, Polled};
 pub use partition::{InvalidPartition, Partition};

@@ -42,12 +42,14 @@ pub enum Condition {
     Queues,
     /// Writers compete for the streams of a store. It is never drawn.
     Streams,
+    /// Sagas are started, cancelled and retried, and their workers are killed. It is never drawn.
+    Sagas,
     /// Clients of the Kafka port copy records in transactions. It is never drawn.
     Transactions,
 }
 
 /// The conditions, each with its name and its probability in thirds.
-const ALL: [(Condition, &str, u64); 9] = [
+const ALL: [(Condition, &str, u64); 10] = [
     (Condition::Grown, "grown", 1),
     (Condition::WrongClocks, "wrong-clocks", 1),
     (Condition::SmallDisks, "small-disks", 1),
@@ -56,6 +58,7 @@ const ALL: [(Condition, &str, u64); 9] = [
     (Condition::Services, "services", 1),
     (Condition::Queues, "queues", 0),
     (Condition::Streams, "streams", 0),
+    (Condition::Sagas, "sagas", 0),
     (Condition::Transactions, "transactions", 0),
 ];
 
@@ -133,6 +136,10 @@ impl InitialState {
 
     pub(crate) fn has_queues(&self) -> bool {
         self.conditions.contains(&Condition::Queues)
+    }
+
+    pub(crate) fn has_sagas(&self) -> bool {
+        self.conditions.contains(&Condition::Sagas)
     }
 
     pub(crate) fn has_streams(&self) -> bool {

@@ -6,7 +6,8 @@
 //! - [`search`]: a slow, independent checker that tries every order, for short histories and tests.
 //! - [`chaos`]: one run, with a [`cluster`] of real processes, a workload, a [`nemesis`] that
 //!   follows a plan derived from a seed, the verdict, and an HTML report ([`page`]).
-//! - [`services`], [`queues`], [`streams`] and [`neglect`]: typical clients in separate processes.
+//! - [`services`], [`queues`], [`streams`], [`sagas`] and [`neglect`]: typical clients in separate
+//!   processes.
 //! - `transactions`: transactional producers and committed readers on the Kafka port.
 //! - [`campaign`]: the results of many runs, with the impact of each fault ([`figures`]).
 //! - The checker must not depend on how a cluster is started, loaded or faulted.
@@ -31,6 +32,7 @@ pub mod nemesis;
 pub mod page;
 pub mod patience;
 pub mod queues;
+pub mod sagas;
 mod say;
 pub mod search;
 pub mod services;

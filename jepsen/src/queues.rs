@@ -21,7 +21,7 @@ pub(crate) const TOPIC: &str = "tasks";
 pub(crate) const QUEUE: &str = "receives";
 const SETTINGS: [(&str, &str); 3] =
     [("order", "key"), ("max-deliveries", "3"), ("first-pause", "100ms")];
-const LOCK: Seconds = Seconds { usual: 3, patient: 30 };
+pub(crate) const LOCK: Seconds = Seconds { usual: 3, patient: 30 };
 /// Few keys, so that most retries block later records.
 const KEYS: u64 = 32;
 /// More records of one key than get an entry.

@@ -26,7 +26,7 @@ use crate::history::{Event, Note, Partition, Recorder, ServiceSeen, Session, Ste
 use crate::patience::{Patience, Seconds};
 use crate::queues::{self, QUEUE};
 use crate::say::say;
-use crate::streams;
+use crate::{sagas, streams};
 
 /// The topic that the services publish to and consume.
 pub const TOPIC: &str = "orders";
@@ -67,7 +67,7 @@ pub(crate) struct Behavior {
     reads: bool,
     /// Maximum time for which an event may wait for the service while no fault is active.
     wait_max: Duration,
-    /// Whether it uses the queue. Its processes then get SIGKILL, and sooner.
+    /// Whether it uses a queue. Its processes then get SIGKILL, and sooner.
     uses_queue: bool,
 }
 
@@ -89,6 +89,12 @@ pub(crate) const QUEUE_BEHAVIORS: [Behavior; 2] = [
 
 /// The writers of [`streams`]. They do not handle SIGTERM, so it ends them in the middle of a call.
 pub(crate) const STREAM_BEHAVIOR: Behavior = Behavior::new(streams::SERVICE, false, 0);
+
+/// The starters and the workers of [`sagas`].
+pub(crate) const SAGA_BEHAVIORS: [Behavior; 2] = [
+    Behavior { uses_queue: true, ..Behavior::new(sagas::STARTER, false, 0) },
+    Behavior { uses_queue: true, ..Behavior::new(sagas::WORKER, true, 0) },
+];
 
 impl Behavior {
     const fn new(name: &'static str, reads: bool, seconds: u64) -> Self {
@@ -188,7 +194,10 @@ impl Services {
         self.end(|behavior| !behavior.reads).await?;
         let wait = HANDLE_WAIT.with(self.patience);
         let handled = until("all events to be handled", wait, async || {
-            if self.behaviors.iter().any(|behavior| behavior.uses_queue) {
+            if self.has(sagas::WORKER) {
+                Box::pin(sagas::check_finished(client)).await?;
+            }
+            if self.has(QUEUE) {
                 for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
                     ensure!(queue.unavailable.is_empty() && queue.unsettled() == 0, "{queue:?}");
                 }
@@ -205,13 +214,22 @@ impl Services {
             say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
-        if self.behaviors.iter().any(|behavior| behavior.name == streams::SERVICE) {
+        if self.has(sagas::WORKER) {
+            for note in Box::pin(sagas::listed(client)).await? {
+                self.recorder.observe(None, seen(sagas::WORKER, note));
+            }
+        }
+        if self.has(streams::SERVICE) {
             for note in streams::stored(client).await? {
                 self.recorder.observe(None, seen(streams::SERVICE, note));
             }
         }
         self.letters(client, TOPIC).await?;
         self.letters(client, queues::TOPIC).await
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.behaviors.iter().any(|behavior| behavior.name == name)
     }
 
     async fn end(&self, is_selected: impl Fn(Behavior) -> bool) -> Result<()> {

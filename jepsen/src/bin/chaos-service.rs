@@ -12,7 +12,7 @@ use quipu_client::{Client, ConsumerBuilder, NewRecord, Record, stop_signal};
 use quipu_jepsen::history::Note;
 use quipu_jepsen::patience::{Patience, Seconds};
 use quipu_jepsen::services::{ATTEMPTS, EVENTS_MAX, SESSION_TIMEOUT, TOPIC};
-use quipu_jepsen::{queues, streams};
+use quipu_jepsen::{queues, sagas, streams};
 use quipu_runtime::Rng;
 use quipu_types::limits::BATCH_BYTES_MAX_DEFAULT;
 use quipu_worker::{Attempt, Nack, Retries, Worker};
@@ -76,6 +76,8 @@ fn serve() -> Result<()> {
             }
             "forgets" => forget(orders, patience).await?,
             "appends" => streams::write(&client, note).await?,
+            sagas::STARTER => Box::pin(sagas::start(&client, first, note)).await?,
+            sagas::WORKER => Box::pin(sagas::work(&client, note)).await?,
             "enqueues" => queues::publish(&client, patience, note).await?,
             "receives" => queues::receive(&client, patience, note).await?,
             _ => bail!("unknown behavior {behavior:?}"),

@@ -46,8 +46,8 @@ struct Invocation {
     #[arg(long, default_value = "all", value_parser = faults)]
     faults: Faults,
     /// Initial state of the cluster: drawn (chosen by the seed), usual, or a comma-separated list
-    /// of grown, wrong-clocks, small-disks, restarted, default-settings, services, queues, streams
-    /// and transactions.
+    /// of grown, wrong-clocks, small-disks, restarted, default-settings, services, queues, streams,
+    /// sagas and transactions.
     #[arg(long, value_name = "STATE", default_value = "drawn", value_parser = conditions)]
     begin: Conditions,
     /// Number of nodes.

@@ -81,6 +81,10 @@ anomalies! {
     EndDecreased = "L4", "end-decreased", "The end offset of the log decreased.";
     FutureRead = "L5", "future-read", "A read returned an offset before the append of a record at or below that offset was \
          invoked.";
+    UndonePastPivot = "F1", "undone-past-pivot", "An instance had both the effect of its pivot and a compensation.";
+    FalseState = "F2", "false-state", "The final state of an instance claims more or less than its effects.";
+    Unfinished = "F3", "unfinished", "Long after healing, an instance was unfinished or missing from the list.";
+    EffectKeyChanged = "F4", "effect-key-changed", "Two attempts at one step had different effect keys.";
     TwoOwners = "G1", "two-owners", "A partition had two owners.";
     EpochDecreased = "G2", "group-epoch-decreased", "The epoch of a group decreased.";
     StaleCommit = "G3", "stale-commit", "A commit took effect although its member no longer owned the partition.";

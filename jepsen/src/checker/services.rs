@@ -79,7 +79,7 @@ impl Family for Services {
                 service.moved(name, partition, *offset, now, out);
                 return;
             }
-            Note::Queue { .. } | Note::Stream { .. } => return,
+            Note::Queue { .. } | Note::Stream { .. } | Note::Saga { .. } => return,
             Note::Transaction { .. } | Note::Read { .. } | Note::FinalLog { .. } => return,
             Note::Said { .. } => {}
         }

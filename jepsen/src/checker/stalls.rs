@@ -7,8 +7,8 @@ use super::family::{Completed, Family, Seen};
 use super::finding::Findings;
 use super::run::{Pace, Run};
 use crate::history::{
-    Acks, Call, Event, FETCHES, GROUPS, LOG, Note, Outcome, ServiceSeen, Stage, Step, StreamStep,
-    TransactionStep,
+    Acks, Call, Event, FETCHES, GROUPS, LOG, Note, Outcome, SagaStep, ServiceSeen, Stage, Step,
+    StreamStep, TransactionStep,
 };
 
 /// For each workload, the times at which it completed an operation.
@@ -91,6 +91,7 @@ fn is_progress(note: &Note) -> bool {
             | Note::Handled { .. }
             | Note::Queue { step: Step::Published { .. } | Step::Acked { .. }, .. }
             | Note::Stream { step: StreamStep::Appended { .. }, .. }
+            | Note::Saga { step: SagaStep::Started | SagaStep::Effect { .. }, .. }
             | Note::Transaction { step: TransactionStep::Committed, .. }
     )
 }

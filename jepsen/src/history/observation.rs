@@ -227,6 +227,8 @@ pub enum Note {
     },
     /// Something happened to the stream with this number.
     Stream { stream: u64, step: StreamStep },
+    /// Something happened to the instance of the flow with this number.
+    Saga { instance: u64, step: SagaStep },
     /// Something happened to the transaction with this number.
     Transaction { number: u64, step: TransactionStep },
     /// A committed reader got a response, within the transaction `by` if there is one.
@@ -278,6 +280,34 @@ pub enum StreamStep {
     Conflict { events: Vec<u64>, expected: Option<u64>, actual: u64 },
     /// The next record of the stream in the log, at the end of the run.
     Stored { revision: u64, event: u64 },
+}
+
+/// What was seen of an instance of the flow.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum SagaStep {
+    /// Its start was acknowledged.
+    Started,
+    /// A cancel was acknowledged.
+    Cancelled,
+    /// It was stuck, and a retry was acknowledged.
+    Retried,
+    /// An action was called with this effect key. The note is the action's effect.
+    Effect { action: SagaAction, key: String },
+    /// The list of instances had this state at the end of the run.
+    Listed { state: String },
+}
+
+/// The actions and compensations of the flow. `Ship` is its pivot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SagaAction {
+    Reserve,
+    Release,
+    Charge,
+    Refund,
+    Ship,
+    Notify,
 }
 
 /// A step of a record through a queue. Times are on the wall clock that all clients share.

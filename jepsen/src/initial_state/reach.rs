@@ -11,7 +11,7 @@ use quipu_testkit::until;
 use super::{InitialState, SALT};
 use crate::cluster::Cluster;
 use crate::workload::{self, topic_names};
-use crate::{queues, services, streams, transactions};
+use crate::{queues, sagas, services, streams, transactions};
 
 /// How long topics may take to get all their replicas.
 const REPLICATION_WAIT: Duration = Duration::from_secs(120);
@@ -46,6 +46,9 @@ impl InitialState {
         let client = cluster.wait_ready().await?;
         if self.has_streams() {
             streams::create(&client).await?;
+        }
+        if self.has_sagas() {
+            Box::pin(sagas::create(&client, cluster.patience())).await?;
         }
         if self.has_transactions() {
             transactions::create(&client).await?;

@@ -97,6 +97,18 @@ fn streams_stay_linearizable_while_nodes_are_killed_and_paused() -> Result<()> {
 
 #[test]
 #[ignore = "long: two minutes"]
+fn sagas_end_as_their_effects_show_while_nodes_and_workers_are_killed() -> Result<()> {
+    let faults = ["--begin", "sagas", "--faults", "kill-leader,kill-all,pause"];
+    let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", &seed(13)]].concat())?;
+    let notes = &result["report"]["notes"];
+    for name in ["completed", "compensated", "cancelled", "retried"] {
+        assert!(notes[format!("sagas_{name}")].as_u64() >= Some(3), "{name}: {notes}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: two minutes"]
 fn transactions_are_atomic_despite_late_requests_kills_and_moves() -> Result<()> {
     let faults = ["--begin", "transactions", "--faults", "kill,isolate-leader,move-partition"];
     let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", &seed(11)]].concat())?;
