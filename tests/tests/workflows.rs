@@ -1,4 +1,5 @@
 //! Streams, aggregates, rules and sagas.
 
 mod labels;
+mod sagas;
 mod streams;
