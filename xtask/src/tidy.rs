@@ -55,6 +55,22 @@ const STATE_MACHINES: &[&str] = &[
 const NOT_IN_STATE_MACHINES: &[&str] =
     &["HashMap", "HashSet", "SystemTime", "Instant::", "Clock", "Rng"];
 
+/// The code that [`parses_unchecked_json`] skips, as the starts of its paths.
+const DIRECT_JSON_PARSERS: &[&str] = &[
+    // This calls `check_keys`.
+    "crates/model/access/src/jwt.rs",
+    // These parse no `Value`, and must accept every key.
+    "crates/apps/cli/src/publish.rs",
+    "crates/cluster/metadata/src/bootstrap/introduction.rs",
+    "crates/cluster/metadata/src/restore.rs",
+    "crates/cluster/search/src/attributes.rs",
+    "crates/model/schema/src/text.rs",
+    // These are tests.
+    "crates/testing/",
+    "jepsen/",
+    "tests/",
+];
+
 /// Checks all rules and reports every violation.
 pub(crate) fn tidy() -> Result<()> {
     let mut breaches = Vec::new();
@@ -152,6 +168,11 @@ fn source(path: &Path, breaches: &mut Vec<String>) -> Result<()> {
     if let Some(at) = todo {
         breaches.push(format!("{shown}:{}: write TODO(#issue), or do it", at + 1));
     }
+    if parses_unchecked_json(&name, &text) {
+        breaches.push(format!(
+            "{shown}: parse with quipu_json, because a `Value` can overflow the stack"
+        ));
+    }
     for word in nondeterminism(&name, &text) {
         breaches.push(format!(
             "{shown}: {word} in a state machine would make replicas diverge; pass the value in with \
@@ -178,16 +199,41 @@ fn missing_documentation(path: &str, text: &str) -> Option<&'static str> {
 
 /// The words of [`NOT_IN_STATE_MACHINES`] in a file, if it is part of a replicated state machine.
 fn nondeterminism(path: &str, text: &str) -> Vec<&'static str> {
-    let is_replicated = STATE_MACHINES.iter().any(|start| path.starts_with(start));
-    let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
-    if !is_replicated || is_test {
+    if !STATE_MACHINES.iter().any(|start| path.starts_with(start)) {
         return Vec::new();
     }
 
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let lines = Vec::from_iter(code.lines().filter(|line| !line.trim().starts_with("//")));
+    let lines = code_lines(path, text);
     let is_used = |word: &&str| lines.iter().any(|line| line.contains(word));
     NOT_IN_STATE_MACHINES.iter().copied().filter(is_used).collect()
+}
+
+/// Whether a file calls a parser of `serde_json`, and names a type that may be its `Value`.
+fn parses_unchecked_json(path: &str, text: &str) -> bool {
+    if DIRECT_JSON_PARSERS.iter().any(|start| path.starts_with(start)) {
+        return false;
+    }
+
+    let lines = code_lines(path, text);
+    let names_value = lines
+        .iter()
+        .filter(|line| line.contains("serde_json::"))
+        .flat_map(|line| line.split(|it: char| !it.is_alphanumeric()))
+        .any(|word| word == "Value");
+    let is_generic = lines.iter().any(|line| line.contains("DeserializeOwned"));
+    let is_parser = |line: &&str| {
+        line.contains("serde_json::from_") || line.contains("serde_json::Deserializer")
+    };
+    lines.iter().any(is_parser) && (is_generic || names_value)
+}
+
+/// The lines of a file that are neither comments nor tests.
+fn code_lines<'a>(path: &str, text: &'a str) -> Vec<&'a str> {
+    if path.contains("/tests/") || path.ends_with("/tests.rs") {
+        return Vec::new();
+    }
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    code.lines().filter(|line| !line.trim().starts_with("//")).collect()
 }
 
 /// Checks that docs/adr/README.md lists every decision record.

@@ -48,7 +48,7 @@ pub(crate) fn random_text() -> String {
 /// The claims of a JWT, without a check of its signature.
 fn unverified_claims(token: &str) -> Option<Value> {
     let payload = token.split('.').nth(1)?;
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+    quipu_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }
 
 impl Attempt {
@@ -174,7 +174,7 @@ impl Provider {
         let request = request.map_err(|error| self.unavailable(&error.to_string()))?;
         let (status, body) = (self.https)(request).await.map_err(|why| self.unavailable(&why))?;
         // A body that is not JSON becomes null, which lacks every field that the callers require.
-        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let body: Value = quipu_json::from_slice(&body).unwrap_or_default();
 
         if body["error"] == "invalid_grant" {
             return Err(rejected(

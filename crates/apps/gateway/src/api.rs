@@ -263,8 +263,8 @@ impl Call {
         example: &str,
     ) -> Result<T> {
         let parsed = match self.body.len() {
-            0 => serde_json::from_str("{}"),
-            bytes if bytes <= limit => serde_json::from_slice(&self.body),
+            0 => quipu_json::from_str("{}"),
+            bytes if bytes <= limit => quipu_json::from_slice(&self.body),
             _ => Err(serde::de::Error::custom(format!("more than {limit} bytes"))),
         };
         parsed.map_err(|why| {

@@ -16,7 +16,7 @@ pub fn readable(source: &SchemaSource) -> String {
         .iter()
         .map(|it| format!("--reference {}={}:{}\n", it.name, it.subject, it.version))
         .collect();
-    match serde_json::from_str::<Value>(&source.text) {
+    match quipu_json::from_str::<Value>(&source.text) {
         Ok(json) => format!("{references}{json:#}"),
         Err(_) => references + &source.text,
     }

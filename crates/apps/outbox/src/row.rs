@@ -147,7 +147,7 @@ impl Row {
                 ));
             }
         };
-        let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
+        let Ok(Value::Object(mut headers)) = quipu_json::from_str(&self.headers) else {
             return Err("the column headers must be a JSON object with strings as values".into());
         };
 

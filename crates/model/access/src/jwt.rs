@@ -509,6 +509,7 @@ fn decode_object(encoded: &str) -> Option<Value> {
     }
 
     let json = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+    quipu_json::check_keys(&json).ok()?;
     let mut parser = serde_json::Deserializer::from_slice(&json);
     let object = parser.deserialize_map(UniqueKeys).ok()?;
     parser.end().ok()?;

@@ -140,7 +140,7 @@ fn parse_entries(json: &[u8]) -> Result<Vec<Value>, String> {
     }
 
     // The parser's message is not shown, because it may quote a private key.
-    let Document { keys } = serde_json::from_slice(json).map_err(|error| {
+    let Document { keys } = quipu_json::from_slice(json).map_err(|error| {
         format!(
             "the keys are not a JSON Web Key Set such as {{\"keys\": [...]}} (line {}, column {})",
             error.line(),

@@ -370,13 +370,14 @@ impl Command {
     /// If the bytes are not in a format that this release writes.
     pub fn decode(bytes: &[u8]) -> Result<Self, UndecodableCommand> {
         let undecodable = |error: serde_json::Error| UndecodableCommand(error.to_string());
-        let envelope: Envelope<serde_json::Value> =
+        let envelope: Envelope<serde::de::IgnoredAny> =
             serde_json::from_slice(bytes).map_err(undecodable)?;
         if envelope.v != VERSION {
             let message = format!("version {}, this release knows {VERSION}", envelope.v);
             return Err(UndecodableCommand(message));
         }
-        serde_json::from_value(envelope.command).map_err(undecodable)
+        let envelope: Envelope<Self> = serde_json::from_slice(bytes).map_err(undecodable)?;
+        Ok(envelope.command)
     }
 }
 

@@ -118,14 +118,17 @@ fn encode(row: &impl Serialize) -> Bytes {
 /// Decodes a group row, the floor row or a snapshot document. The version is checked first, because
 /// a newer release may use a different layout.
 pub(crate) fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, InvalidRow> {
-    let invalid = |error: serde_json::Error| InvalidRow(error.to_string());
-    let row: serde_json::Value = serde_json::from_slice(bytes).map_err(invalid)?;
-    match row.get("v").and_then(serde_json::Value::as_u64) {
-        Some(version) if version != u64::from(VERSION) => {
-            Err(InvalidRow(format!("version {version}, this release reads {VERSION}")))
-        }
-        _ => serde_json::from_value(row).map_err(invalid),
+    #[derive(Deserialize)]
+    struct Versioned {
+        v: u32,
     }
+
+    if let Ok(Versioned { v }) = serde_json::from_slice(bytes)
+        && v != VERSION
+    {
+        return Err(InvalidRow(format!("version {v}, this release reads {VERSION}")));
+    }
+    serde_json::from_slice(bytes).map_err(|error| InvalidRow(error.to_string()))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub(crate) fn parse_json(text: &str) -> Result<Value, InvalidSchema> {
         return Err(InvalidSchema::TooComplex { what: "JSON values", limit: TEXT_NODES_MAX });
     }
 
-    serde_json::from_str(text)
+    quipu_json::from_str(text)
         .map_err(|error| InvalidSchema::malformed(format_args!("the schema is not JSON: {error}")))
 }
 

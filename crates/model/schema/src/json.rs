@@ -87,7 +87,7 @@ impl Json {
             return Err(InvalidValue::at_root(reason));
         }
 
-        let value = serde_json::from_slice(bytes)
+        let value = quipu_json::from_slice(bytes)
             .map_err(|error| InvalidValue::at_root(format!("the value is not JSON: {error}")))?;
         let steps = STEPS_MAX.min(STEPS_PER_VALUE + STEPS_PER_BYTE * bytes.len());
         self.validator.validate(self.graph.root, value, steps)

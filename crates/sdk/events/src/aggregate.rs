@@ -101,7 +101,7 @@ impl<A: Aggregate> Folding<A> {
 
         Box::new(move || {
             let json = json?;
-            let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
+            let parsed: Snapshot<A> = quipu_json::from_slice(&json)?;
             if some_count? != options::count(&parsed.state)? {
                 return Err(serde::ser::Error::custom(
                     "JSON would change the state: avoid NaN, infinity and `Some(None)`",

@@ -24,10 +24,12 @@ impl Outgoing {
     /// Encodes an event with a new id, in the caller's trace context. In a handler, it gets the tenant
     /// of the handled event.
     pub(crate) fn encode<E: Event>(event: &E) -> Result<Self, BusError> {
-        let data = serde_json::to_vec(event).map_err(|error| BusError::Encode {
+        let unencodable = |error: serde_json::Error| BusError::Encode {
             name: E::NAME,
             reason: shorten(&error.to_string(), REASON_CHARS_MAX),
-        })?;
+        };
+        let data = serde_json::to_vec(event).map_err(unencodable)?;
+        quipu_json::check_keys(&data).map_err(unencodable)?;
         let envelope = Envelope::new(E::NAME.into(), E::VERSION);
         Ok(Self {
             event_type: EventType::of::<E>(),

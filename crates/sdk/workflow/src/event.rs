@@ -13,8 +13,6 @@ pub(crate) const TENANT_HEADER: &str = "ce_tenant";
 /// Maximum nesting depth of an input, an output or a signal's data. It is well below the 128 levels
 /// that `serde_json` parses, so that every stored event can be read.
 const DEPTH_MAX: usize = 64;
-/// `serde_json` does not read an object back as it was written if its first key starts with this.
-const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
 /// The length after which [`FlowEvent::detail`] is cut.
 const DETAIL_BYTES_MAX: usize = 200;
 /// Maximum length in bytes of an error or a reason in the history.
@@ -252,7 +250,7 @@ pub(crate) fn task_type(action: &str) -> String {
 /// Parses an event of either store of a flow.
 pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
     let decoded = match record.header_text("ce_eventversion") {
-        None | Some("1") => serde_json::from_slice(record.value.as_deref().unwrap_or_default())
+        None | Some("1") => quipu_json::from_slice(record.value.as_deref().unwrap_or_default())
             .map_err(|error| error.to_string()),
         Some(version) => Err(format!("it has version {version}")),
     };
@@ -274,23 +272,20 @@ pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
 
 /// Checks the limits of an input, an output or a signal.
 pub(crate) fn check_data(what: &str, data: &Value) -> Result<(), String> {
-    fn check_readable(data: &Value, depth: usize) -> Result<(), String> {
+    fn check_depth(data: &Value, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             return Err(format!("is nested more than {DEPTH_MAX} levels deep: flatten it"));
-        }
-        let mut keys = data.as_object().into_iter().flat_map(|it| it.keys());
-        if keys.any(|it| it.starts_with(RESERVED_KEY_PREFIX)) {
-            return Err(format!("has a key that starts with {RESERVED_KEY_PREFIX}: rename it"));
         }
 
         let fields = data.as_object().into_iter().flat_map(|it| it.values());
         let mut children = fields.chain(data.as_array().into_iter().flatten());
-        children.try_for_each(|it| check_readable(it, depth + 1))
+        children.try_for_each(|it| check_depth(it, depth + 1))
     }
 
-    check_readable(data, 0).map_err(|why| format!("{what} {why}"))?;
-    check_size(what, data.to_string().len())
-        .map_err(|why| why + ": store it elsewhere and pass a reference")
+    check_depth(data, 0).map_err(|why| format!("{what} {why}"))?;
+    let text = data.to_string();
+    quipu_json::check_keys(text.as_bytes()).map_err(|why| format!("{what}: {why}"))?;
+    check_size(what, text.len()).map_err(|why| why + ": store it elsewhere and pass a reference")
 }
 
 /// Checks the JSON text of an input, an output or a signal. The parser rounds an integer beyond 64

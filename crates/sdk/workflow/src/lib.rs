@@ -29,7 +29,6 @@ mod metrics;
 mod progress;
 mod replay;
 mod request;
-mod reserved_key;
 mod role;
 pub mod rules;
 mod start;

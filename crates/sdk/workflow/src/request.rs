@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 use crate::definition::check_name;
 use crate::event::{check_data, check_integers, error_text};
-use crate::reserved_key::check_keys;
 
 /// Maximum length of a header of a start. Every event of the instance repeats some of them.
 const HEADER_BYTES_MAX: usize = 512;
@@ -169,8 +168,7 @@ fn parse_value<T: DeserializeOwned + Default>(value: &[u8]) -> Result<T, String>
     if value.is_empty() {
         return Ok(T::default());
     }
-    check_keys(value).map_err(|why| format!("the value {why}"))?;
-    let parsed = serde_json::from_slice(value).map_err(|error| {
+    let parsed = quipu_json::from_slice(value).map_err(|error| {
         format!("the value is not the expected JSON: {:.200}", error.to_string())
     })?;
     check_integers(value).map_err(|it| it.to_string())?;

@@ -218,7 +218,7 @@ pub struct InstanceTargets {
 }
 
 fn json(text: &str) -> Result<Value, String> {
-    let value = serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
+    let value = quipu_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
     check_integers(text.as_bytes()).map_err(|error| error.to_string())?;
     Ok(value)
 }

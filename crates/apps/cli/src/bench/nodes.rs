@@ -55,7 +55,7 @@ pub(super) fn addresses(given: Option<&str>) -> anyhow::Result<Vec<String>> {
     let Ok(text) = std::fs::read(Path::new(".quipu/cluster.json")) else {
         return Ok(Vec::new());
     };
-    let layout: serde_json::Value = serde_json::from_slice(&text)?;
+    let layout: serde_json::Value = quipu_json::from_slice(&text)?;
     let nodes = layout["nodes"].as_array().context("cluster.json has no nodes")?;
     Ok(nodes.iter().filter_map(|node| node["metrics"].as_str().map(str::to_owned)).collect())
 }

@@ -123,7 +123,7 @@ impl EventType {
             return None;
         }
         // The registry has validated the text, but the catalogue may have omitted it.
-        serde_json::from_str(&source.text).ok()
+        quipu_json::from_str(&source.text).ok()
     }
 }
 

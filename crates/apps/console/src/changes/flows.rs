@@ -142,7 +142,8 @@ fn parse_verb(viewer: &Viewer) -> Result<Verb> {
 }
 
 fn parse_json(viewer: &Viewer, field: &str) -> Result<Option<Value>> {
-    let value = viewer.get(field)?;
-    check_integers(viewer.text(field).as_bytes())?;
-    Ok(value)
+    let Some(text) = viewer.get::<String>(field)? else { return Ok(None) };
+    let value = quipu_json::from_str(&text).map_err(|why| Problem::invalid(field, why))?;
+    check_integers(text.as_bytes())?;
+    Ok(Some(value))
 }

@@ -53,7 +53,7 @@ fn parse_receipt(queue: &str, text: &str) -> Option<(Receipt, u32)> {
 pub(super) async fn settle(call: Call) -> Result<Response> {
     let call = Arc::new(call);
     let mut seen_receipts = BTreeSet::new();
-    let items: Vec<&RawValue> = serde_json::from_slice(&call.body).map_err(malformed)?;
+    let items: Vec<&RawValue> = quipu_json::from_slice(&call.body).map_err(malformed)?;
     if items.len() > RECORDS_MAX {
         let why = format!("send at most {RECORDS_MAX} verdicts");
         return Err(Problem::invalid("body", why).with("limit", RECORDS_MAX));
@@ -107,7 +107,7 @@ fn check(
     }
 
     let Item { receipt, verdict, pause, error, error_type, metadata } =
-        serde_json::from_str(item.get()).map_err(malformed)?;
+        quipu_json::from_str(item.get()).map_err(malformed)?;
     let invalid = |why| Problem::new(ErrorCode::InvalidReceipt, why).with("field", "receipt");
     let (receipt, deliveries) = parse_receipt(queue, &receipt)
         .filter(|(receipt, _)| topics.contains(&receipt.topic))

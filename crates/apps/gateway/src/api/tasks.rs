@@ -224,7 +224,7 @@ fn parse_output(text: &str) -> Result<Value, String> {
         return Err("it exceeds 64 KiB: store it elsewhere and pass a reference".to_owned());
     }
     check_integers(text.as_bytes()).map_err(|error| error.to_string())?;
-    serde_json::from_str(text).map_err(|error| error.to_string())
+    quipu_json::from_str(text).map_err(|error| error.to_string())
 }
 
 /// Defers a task or renews its lock. This does not go through `Call::run`, which limits the

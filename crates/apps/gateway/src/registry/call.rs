@@ -80,7 +80,7 @@ impl Call {
 
     /// Parses the body. `code` is the error for valid JSON that has the wrong fields.
     pub(super) fn body<T: DeserializeOwned>(&self, code: u32) -> Result<T, ApiError> {
-        serde_json::from_slice(&self.body).map_err(|error| {
+        quipu_json::from_slice(&self.body).map_err(|error| {
             let code = if error.is_data() { code } else { codes::BAD_REQUEST };
             ApiError::new(code, format!("the body is invalid: {:.200}", error.to_string()))
         })

@@ -89,13 +89,13 @@ impl Snapshots {
     /// Returns `None` if the snapshot has another tag, or is invalid.
     fn parse<A: DeserializeOwned>(&self, id: &str, tag: &str, value: &[u8]) -> Option<Snapshot<A>> {
         // The state under another tag may have other fields, which is no reason to warn.
-        if let Ok(outline) = serde_json::from_slice::<Snapshot<IgnoredAny>>(value)
+        if let Ok(outline) = quipu_json::from_slice::<Snapshot<IgnoredAny>>(value)
             && outline.tag != tag
         {
             return None;
         }
 
-        match serde_json::from_slice(value) {
+        match quipu_json::from_slice(value) {
             Ok(snapshot) => Some(snapshot),
             Err(error) => {
                 let store = &self.store;

@@ -41,7 +41,7 @@ pub fn decode<E: Event>(version: u32, data: &[u8]) -> Result<E, DecodeError> {
         Ordering::Greater => Err(DecodeError::NewerVersion { name, found, known }),
         Ordering::Less => Err(DecodeError::OlderVersion { name, found, known }),
         Ordering::Equal if data.is_empty() => Err(DecodeError::NoData { name }),
-        Ordering::Equal => serde_json::from_slice(data).map_err(|error| DecodeError::Data {
+        Ordering::Equal => quipu_json::from_slice(data).map_err(|error| DecodeError::Data {
             name,
             version,
             path: path::of_error(data, &error),

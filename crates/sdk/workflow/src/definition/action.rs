@@ -1,7 +1,10 @@
 //! How an action or a compensation is attempted.
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use std::fmt;
+
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{DAY_MS, Millis, REQUEST, TIMER, check_name};
 
@@ -51,15 +54,15 @@ impl Policy<'_> {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(untagged, try_from = "Value")]
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
 pub(super) enum Compensation {
     Name(String),
     Detailed(Details),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a name, or action with attempts, timeout or pauses")]
+#[serde(deny_unknown_fields)]
 pub(super) struct Details {
     action: String,
     attempts: Option<u32>,
@@ -68,14 +71,27 @@ pub(super) struct Details {
 }
 
 /// Unlike the parser of an untagged enum, this reports which field is wrong.
-impl TryFrom<Value> for Compensation {
-    type Error = String;
+impl<'de> Deserialize<'de> for Compensation {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
+        source.deserialize_any(CompensationVisitor)
+    }
+}
 
-    fn try_from(value: Value) -> Result<Self, String> {
-        if let Value::String(name) = value {
-            return Ok(Self::Name(name));
-        }
-        Details::deserialize(value).map(Self::Detailed).map_err(|it| format!("compensation: {it}"))
+struct CompensationVisitor;
+
+impl<'de> Visitor<'de> for CompensationVisitor {
+    type Value = Compensation;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a compensation: a name, or action with attempts, timeout or pauses")
+    }
+
+    fn visit_str<E: de::Error>(self, name: &str) -> Result<Compensation, E> {
+        Ok(Compensation::Name(name.to_owned()))
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, map: M) -> Result<Compensation, M::Error> {
+        Details::deserialize(MapAccessDeserializer::new(map)).map(Compensation::Detailed)
     }
 }
 

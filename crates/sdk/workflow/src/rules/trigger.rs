@@ -40,8 +40,8 @@ impl<'a> Trigger<'a> {
         let meta = event.meta();
         let record_value = record.value.as_deref().unwrap_or_default();
         // A field `type` with another value is ordinary data.
-        let tag = serde_json::from_slice(record_value).ok().filter(|tag: &Tag<'_>| {
-            let type_name = serde_json::from_str::<String>(tag.r#type.get());
+        let tag = quipu_json::from_slice(record_value).ok().filter(|tag: &Tag<'_>| {
+            let type_name = quipu_json::from_str::<String>(tag.r#type.get());
             tag.specversion.is_none() && type_name.is_ok_and(|it| it == meta.event_type)
         });
         let hops = record.header_text(HOPS).and_then(|it| it.parse().ok()).unwrap_or(0);
@@ -132,7 +132,7 @@ impl<'a> Trigger<'a> {
     }
 
     fn parse(&self) -> Result<Value, String> {
-        serde_json::from_slice(self.data())
+        quipu_json::from_slice(self.data())
             .map_err(|error| format!("the event's data is not JSON: {error}"))
     }
 
@@ -158,7 +158,7 @@ impl<'a> Trigger<'a> {
         }
 
         let mut content_type = self.meta.content_type.as_deref();
-        if content_type.is_none() && serde_json::from_slice::<IgnoredAny>(&value).is_err() {
+        if content_type.is_none() && quipu_json::from_slice::<IgnoredAny>(&value).is_err() {
             content_type = Some("application/octet-stream");
         }
 
