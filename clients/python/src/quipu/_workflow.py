@@ -85,6 +85,7 @@ class WorkflowEngine(Stoppable):
 
         `context` is a `WorkflowContext`. `input_data` is the input, merged with the outputs of earlier steps.
         The output of an action replaces earlier keys, but a signal only adds new ones.
+        The starter can preset those, so read an approval or a payment from `context.outputs`.
         """
         self._check_idle()
         inspect.signature(handler).bind("context", "data")

@@ -45,13 +45,10 @@ impl Cache {
         HISTORIES.lock().iter().rfind(|it| self.matches(it, key)).map(|it| Arc::clone(&it.history))
     }
 
-    /// Keeps a history if it is long and unfinished.
+    /// Keeps a history if it is long. Even a finished instance can have many queued requests.
     pub(crate) fn put(&self, history: &History) {
         if history.records.len() < RECORDS_MIN {
             return;
-        }
-        if history.progress.state.is_finished() {
-            return self.remove(&history.key);
         }
 
         let values = history.records.iter().map(|it| it.value.as_deref().unwrap_or_default());

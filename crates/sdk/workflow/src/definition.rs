@@ -31,6 +31,9 @@ pub(crate) const TIMER_MS_MAX: u64 = 365 * DAY_MS;
 /// compensation, and a topic has at most 100 queues.
 const STEPS_MAX: usize = 40;
 const NAME_BYTES_MAX: usize = 64;
+/// Maximum nesting depth of YAML; a valid definition has up to 7 levels. It bounds the stack, most
+/// of which the parser of expressions may need.
+const YAML_DEPTH_MAX: usize = 10;
 
 /// The steps of a flow.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -156,7 +159,15 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     }
 
     let text = quipu_client::framework::trim_yaml(text);
-    serde_saphyr::from_str(text).map_err(|error| {
+    let options = serde_saphyr::options! {
+        // The sizes count an alias as its content, so that a short text cannot take long to parse.
+        budget: serde_saphyr::budget! {
+            max_depth: YAML_DEPTH_MAX,
+            max_nodes: BYTES_MAX / 2,
+            max_total_scalar_bytes: 4 * BYTES_MAX,
+        },
+    };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
         let message =
             error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
         let reason = message.lines().next().unwrap_or_default();
@@ -268,6 +279,17 @@ mod tests {
             Definition::parse(&format!("flow: f\nsteps: [{steps}]{}", " ".repeat(padding))).is_ok()
         };
         assert!(accepts(40, 0) && !accepts(41, 0) && !accepts(0, 0) && !accepts(1, BYTES_MAX));
+    }
+
+    #[test]
+    fn nesting_and_aliases_are_bounded() {
+        let step = format!("{{id: b, if: '{}1'}}", "1?1:".repeat(490));
+        let nested = format!("{}{step}{}", "{id: a, parallel: [".repeat(30), "]}".repeat(30));
+        let repeated = format!("&a {{id: {}}}{}", "a".repeat(10_000), ", *a".repeat(30));
+        for steps in [nested, repeated] {
+            let error = Definition::parse(&format!("flow: f\nsteps: [{steps}]")).unwrap_err();
+            assert!(error.to_string().contains("too complex"), "{error}");
+        }
     }
 
     #[test]

@@ -77,6 +77,11 @@ impl StartFlow {
             let name = flow.name();
             return Err(invalid(format!("a key must not start with {name}/, because an id does")));
         }
+        // The nodes check this only for a request, and a login that may publish sends none.
+        if key.contains(char::is_control) {
+            let text = "the key has a control character: remove it".to_owned();
+            return Err(Error::local(ErrorCode::InvalidStream, text));
+        }
 
         let start = Start { flow, id, key, input, tenant, context };
         start.flow.in_role(|role| start.run(role)).await

@@ -404,6 +404,7 @@ async fn a_repeated_start_and_bad_requests_have_no_effect() -> Result<()> {
     assert_eq!(code(flow.start(&2).key("1").tenant("north").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("1").tenant("south").await), Some(InstanceExists));
     assert_eq!(code(flow.start(&1).key("f/2").await), Some(InvalidFlow));
+    assert_eq!(code(flow.start(&1).key("a\0").await), Some(ErrorCode::InvalidStream));
     let unreadable = json!([{ "$serde_json::private::RawValue": 1 }]);
     for data in
         [unreadable, json!("x".repeat(65_536)), (0..127).fold(json!(1), |it, _| json!([it]))]

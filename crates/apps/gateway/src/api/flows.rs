@@ -32,7 +32,10 @@ struct Arguments {
 pub(super) async fn apply(call: Call) -> Result<Response> {
     let text = str::from_utf8(&call.body)
         .map_err(|_| Problem::invalid("body", "send the definition as YAML or JSON, in UTF-8"))?;
-    let applied = call.flow()?.apply(text).await?;
+    let flow = call.flow()?;
+    // Parsing is expensive, so it follows the check.
+    call.require(&format!("publish:flow.{}.definition", flow.name())).await?;
+    let applied = flow.apply(text).await?;
     let status = if applied.is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, document(&json!(applied))).into_response())
 }
