@@ -64,6 +64,7 @@ async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Resul
     let cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new("fees")).await?;
+    client.admin().create_topic(NewTopic::store("cases").partitions(1)).await?;
     client.publish(NewRecord::new("fees", "1")).await?;
     client.queues().declare(NewQueue::new("fees", "billing")).await?;
     let mut reader = client.subscribe(["fees"]).group("sms").join().await?;
