@@ -1,5 +1,6 @@
 import asyncio
 import multiprocessing
+import ssl
 from datetime import date, timedelta
 from enum import Enum
 from itertools import islice
@@ -68,6 +69,21 @@ def test_permanent_errors_are_raised_without_a_retry(cluster, topic, monkeypatch
         for call in (lambda: publish(topic, {}), lambda: next(stream(topic)), lambda: asyncio.run(consumer.start())):
             pytest.raises(QuipuError, call).match(message)
     assert "retrying" not in caplog.text
+
+
+def test_a_node_with_an_untrusted_certificate_is_skipped():
+    def respond(request):
+        if request.url.port not in untrusted:
+            return httpx.Response(200, json=request.url.port)
+        failure = httpx.ConnectError("untrusted")
+        failure.__context__ = ssl.SSLCertVerificationError()
+        raise failure
+
+    untrusted, pair = {1}, Nodes("127.0.0.1:1,127.0.0.1:2", None)
+    pair.client = httpx.Client(transport=httpx.MockTransport(respond))
+    assert pair.send("GET", "/") == 2
+    untrusted.add(2)
+    assert not pytest.raises(QuipuError, pair.send, "GET", "/").value.is_transient
 
 
 def test_after_a_timeout_only_the_other_nodes_get_time_for_a_slow_commit():

@@ -7,7 +7,7 @@ import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, date, datetime, timedelta
 from functools import cache
 from ipaddress import ip_address
@@ -79,8 +79,26 @@ class Nodes:
 
     @contextmanager
     def open(self, method: str, path: str, timeout: float = RESPONSE_WAIT, **options: Any) -> Iterator[httpx.Response]:
-        """Makes one attempt, and yields a successful response whose body is not read yet."""
-        at, file = self.current, os.environ.get("QUIPU_TOKEN_FILE")
+        """Makes one attempt, and yields a successful response whose body is not read yet.
+
+        It skips nodes whose certificates are not trusted, unless that holds for all of them.
+        """
+        first = self.current
+        with ExitStack() as stack:
+            for skipped in range(len(self.urls)):
+                at = (first + skipped) % len(self.urls)
+                try:
+                    response = stack.enter_context(self.open_at(at, method, path, timeout, **options))
+                    break
+                except QuipuError as error:
+                    if not error.problem.get("is_untrusted") or skipped == len(self.urls) - 1:
+                        raise
+                    log.warning("skipping a node: %s", error)
+            yield response
+
+    @contextmanager
+    def open_at(self, at: int, method: str, path: str, timeout: float, **options: Any) -> Iterator[httpx.Response]:
+        file = os.environ.get("QUIPU_TOKEN_FILE")
         try:
             token = (os.environ.get("QUIPU_TOKEN") or (Path(file).read_text() if file else "")).strip()
         except OSError as cause:  # The file may be missing while it is replaced.
@@ -122,6 +140,7 @@ class Nodes:
                 status, advice = 400, "QUIPU_TLS_CA must be the node's CA, and QUIPU_URL a host in its certificate"
             detail = f"{self.urls[at]}: {failure!r}: {advice}"
             problem = {"status": status, "detail": detail, "effect": "none" if is_unsent else "unknown"}
+            problem["is_untrusted"] = is_unsent and is_untrusted(failure)
         error = QuipuError(problem)
         if (error.is_transient or error.code == "UNREACHABLE") and self.current == at:
             self.current = (at + 1) % len(self.urls)
