@@ -372,16 +372,21 @@ fn with_node(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::
 fn start(args: &LocalNode) -> anyhow::Result<()> {
     let layout = load_existing(&args.dir)?;
     connect::block_on(removed::record(&layout))?;
+    let earlier_addresses = ports::addresses_of_members(&layout);
     with_node(args, process::start)?;
     let absent_node =
         layout.members().find(|node| node.id != args.node && !process::is_running(node));
     match absent_node {
-        None => wait_ready(&layout),
-        Some(absent_node) => {
-            note_not_waiting(absent_node.id);
-            Ok(())
+        None => {
+            wait_ready(&layout)?;
+            if ports::addresses_of_members(&layout) != earlier_addresses {
+                output::note("the node has other ports than before:");
+                show_ports(&layout);
+            }
         }
+        Some(absent_node) => note_not_waiting(absent_node.id),
     }
+    Ok(())
 }
 
 fn note_not_waiting(absent_node: u64) {

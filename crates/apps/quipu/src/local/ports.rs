@@ -84,6 +84,11 @@ pub(super) fn address(node: &Node, listener: &str) -> Option<String> {
     text.split_whitespace().next().map(str::to_owned)
 }
 
+/// The [`address`] of each listener of each member.
+pub(super) fn addresses_of_members(layout: &Layout) -> Vec<Option<String>> {
+    layout.members().flat_map(|node| USUAL.map(|(listener, _)| address(node, listener))).collect()
+}
+
 /// The line with the console's URL. `login` is the command that connects to the cluster, if the
 /// console needs a login.
 pub(crate) fn console_line(url: &str, login: Option<&str>) -> String {
