@@ -314,6 +314,8 @@ def test_an_operator_steers_an_instance_whose_definition_was_replaced(cluster, m
     with monkeypatch.context() as patch:
         patch.setenv("QUIPU_TOKEN", cluster.token("starter", "publish:flow.verbs.events", "subscribe:flow.verbs.*"))
         assert "seeing why needs" in old.get_instance(first)["waits"][0]["message"]
+        patch.setenv("QUIPU_TOKEN", cluster.token("verbs-reader", "subscribe:flow.verbs.*"))
+        assert "seeing why needs" in old.get_instance(first)["waits"][0]["message"]
     saga = Saga("verbs", [wait], hold, undo)
     assert asyncio.run(saga.terminate_workflow(saga.start(), "test")) == "TERMINATED"
     with saga.running():

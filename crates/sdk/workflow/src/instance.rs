@@ -12,6 +12,8 @@ use crate::definition::{DAY_MS, REQUEST, TIMER_MS_MAX};
 use crate::event::{FlowEvent, ID_HEADER, Stored, decode};
 use crate::flow::Flow;
 use crate::history::{History, MissingDefinition, is_unreadable};
+use crate::progress::Progress;
+use crate::request::Command;
 use crate::state::FlowState;
 use crate::step::StepStatus;
 use crate::wait::{Wait, WaitReason};
@@ -220,13 +222,21 @@ impl Flow {
             steps: progress.statuses(),
             is_past_pivot: progress.is_past_pivot,
             is_overdue,
-            input: progress.input,
+            input: requested_input(&progress).unwrap_or(progress.input),
             result: progress.result,
             error: progress.error,
             waits,
             history,
         }
     }
+}
+
+/// The input of a start that no worker has answered yet.
+fn requested_input(progress: &Progress) -> Option<Value> {
+    let Ok(Command::Start(input)) = &progress.requests.get(&1)?.request.command else {
+        return None;
+    };
+    Some(input.clone())
 }
 
 /// The revision and the action of a record that a worker must handle before the instance is

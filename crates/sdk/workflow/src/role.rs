@@ -40,6 +40,21 @@ impl Flow {
         result
     }
 
+    /// Whether a list of queues is certain to include `queue`, if it exists.
+    pub(crate) async fn may_list_queue(&self, queue: &str) -> Result<bool> {
+        let known = *self.0.role.lock();
+        let role = match known {
+            Some(role) => role,
+            None => self.learn_role().await?,
+        };
+        if role == Role::Writer || self.may("join", queue).await? {
+            return Ok(true);
+        }
+
+        let admin = self.client().admin();
+        Ok(Box::pin(admin.test_access(None, "inspect")).await?.is_allowed)
+    }
+
     async fn learn_role(&self) -> Result<Role> {
         let role = Box::pin(self.ask_role()).await?;
         *self.0.role.lock() = Some(role);

@@ -118,7 +118,11 @@ impl Flow {
     /// Whether the caller may not describe `queue`. Asking avoids a denial in the audit log.
     async fn is_queue_hidden(&self, queue: &str) -> Result<bool> {
         let queues = self.client().queues().list(Some(self.store()), Some(queue)).await?;
-        Ok(queues.iter().any(|it| it.is_state_hidden))
+        if let Some(listed) = queues.first() {
+            return Ok(listed.is_state_hidden);
+        }
+        // The queue was deleted, or the caller may not even list it.
+        Ok(!Box::pin(self.may_list_queue(queue)).await?)
     }
 
     async fn find_in_queue(&self, action: &str, task: &Record) -> Result<(WaitReason, String)> {
@@ -127,7 +131,7 @@ impl Flow {
         let name = self.queue(action);
         if self.is_queue_hidden(&name).await? {
             let text =
-                format!("{action} has no result yet; seeing why needs the permission join:{name}");
+                format!("{action} has no result yet; seeing why needs the permission inspect");
             return Ok((WaitReason::Unknown, text));
         }
 

@@ -49,7 +49,7 @@ async fn list_flows(global: &Global) -> anyhow::Result<()> {
     let summaries = flows::list(&client, &queues::list(&client.queues(), None).await?).await?;
     if summaries.iter().any(|it| it.state == queues::State::Unknown) {
         output::note(
-            "queues are unknown without the permission join:flow.NAME.*, if they were deleted, or \
+            "queues are unknown without the permission inspect, if they were deleted, or \
              while a leader does not respond",
         );
     }

@@ -43,6 +43,7 @@ async fn every_role_gets_the_same_errors_and_can_repeat_its_calls() -> Result<()
             assert_eq!(flow.send("1", signal.clone(), Some("once")).await?, expected);
         }
         assert_eq!(flow.status("1").await?.state, state.unwrap_or(FlowState::Pending));
+        assert_eq!(flow.get("1").await?.input, json!(1));
         assert_eq!(code(flow.start(&2).key("1").await), Some(InstanceExists));
         assert_eq!(code(flow.start(&1).key("1").request_id("other").await), Some(InstanceExists));
         assert_eq!(code(flow.cancel("2").await), Some(UnknownInstance));
