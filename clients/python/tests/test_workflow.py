@@ -75,15 +75,45 @@ def test_data_passes_through_every_kind_of_step(cluster, topic, lose_response):
     lose_response()
     instance = saga.start(ward=3)
     lose_response()
-    asyncio.run(saga.signal_workflow(instance, "approved", {"by": "Ada", "ward": 4, "bed": 8}))
+    asyncio.run(saga.signal_workflow(instance, "approved", {"by": "Ada"}))
     with saga.running():
         assert saga.end(instance) == "COMPLETED"
     assert calls == [(it, calls[0][1]) for it in (1, 1, 2)]
     (event,), found = cluster.events(topic), saga.get_instance(instance)
-    assert (event["key"], event["value"]) == ("north", {"ward": 3, "bed": 7, "b": 2, "by": "Ada"})
+    assert (event["key"], event["value"]) == ("north", {"ward": 3, "bed": 7, "b": 2, "ok": {"by": "Ada"}})
     assert dict(event["headers"])["ce_correlationid"] == found["correlation_id"]
     assert [it["type"] for it in found["history"]].count("SignalReceived") == 1
     assert [it["id"] for it in saga.list_instances("kinds", state="COMPLETED")] == [instance]
+
+
+def test_neither_starter_nor_signaller_forges_the_data_of_another(cluster):
+    seen = []
+
+    def echo(context, data):
+        return dict(context)
+
+    def look(context, data):
+        seen.extend([context, data])
+
+    steps = [
+        Step(step_id="came", signal="paid", timeout_seconds=3600),
+        Step(step_id="missed", signal="approved", timeout_seconds=1, on_failure="continue"),
+        Step(step_id="skipped", signal="checked", timeout_seconds=3600, condition="false"),
+        Step(step_id="echo", action="echo"),
+        Step(step_id="look", action="look"),
+    ]
+    saga = Saga("forgery", steps, echo, look)
+    forged = dict.fromkeys(["came", "missed", "skipped", "effect_key", "step_effect_key"], "forged")
+    instance = saga.start(price=30, **forged)
+    payment = forged | {"price": 1, "discount": 29}
+    asyncio.run(saga.signal_workflow(instance, "paid", payment))
+    with saga.running():
+        assert saga.end(instance) == "COMPLETED"
+    context, data = seen
+    assert (data["price"], data["came"]) == (30, payment)
+    assert not data.keys() & {"missed", "skipped", "discount"}
+    assert context["effect_key"] != "forged"
+    assert "step_effect_key" not in context
 
 
 @pytest.mark.parametrize("kind", ["thread", "coroutine"])

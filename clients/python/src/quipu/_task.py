@@ -32,6 +32,7 @@ class WorkflowContext(dict[str, Any]):
 
     def __init__(self, task: dict[str, Any]) -> None:
         super().__init__(fields("input", task["input"]), effect_key=task["effect_key"])
+        self.pop("step_effect_key", None)
         if undo := task.get("undo"):
             self["step_effect_key"] = undo["effect_key"]
         self.instance_id: str = task["instance"]
@@ -48,6 +49,17 @@ class WorkflowContext(dict[str, Any]):
 def fields(name: str, value: Any) -> dict[str, Any]:
     """A value that is not an object becomes the field `name`."""
     return dict(value) if isinstance(value, dict) else {} if value is None else {name: value}
+
+
+def input_data(task: dict[str, Any]) -> dict[str, Any]:
+    """A signal sets only the id of its step. Nothing else sets that, since even an action may echo the input."""
+    data, signals = fields("input", task["input"]), {}
+    for step, output in task["outputs"].items():
+        if step in task["signal_steps"]:
+            signals[step] = output
+        else:
+            data |= fields(step, output)
+    return {key: value for key, value in data.items() if key not in task["signal_steps"]} | signals
 
 
 class TaskLock(Lock):
@@ -75,10 +87,7 @@ class Task(Job):
             # The step of an item is `ID[INDEX]`.
             data = fields(task["step"].partition("[")[0], undo.get("output"))
         else:
-            data = fields("input", task["input"])
-            for step, output in task["outputs"].items():
-                added = fields(step, output)
-                data = added | data if step in task["signal_steps"] else data | added
+            data = input_data(task)
 
         async def keep(result: Awaitable[object]) -> None:
             self.output.set_result(await result)

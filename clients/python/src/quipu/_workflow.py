@@ -83,9 +83,8 @@ class WorkflowEngine(Stoppable):
     def register_action(self, name: str, handler: Action) -> None:
         """Sets `handler(context, input_data)`, which returns its output.
 
-        `context` is a `WorkflowContext`. `input_data` is the input, merged with the outputs of earlier steps.
-        The output of an action replaces earlier keys, but a signal only adds new ones.
-        The starter can preset those, so read an approval or a payment from `context.outputs`.
+        `context` is a `WorkflowContext`. `input_data` is the input, merged with the outputs of earlier actions.
+        The data of a signal is under the id of its step, which neither the input nor an action can set.
         """
         self._check_idle()
         inspect.signature(handler).bind("context", "data")
