@@ -59,7 +59,7 @@ pub type FindOwnNode = fn(&ServeArgs) -> anyhow::Result<OwnNode>;
 /// The client's warnings about long waits, and the logs of the outbox relay, rules and sinks. The
 /// commands report skipped records themselves.
 const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer::member=warn,\
-    quipu_client::queue=warn,quipu_workflow::rules=warn,quipu_events::service=info,\
+    quipu_client::queue=warn,quipu_workflow::rules=info,quipu_events::service=info,\
     quipu_worker::worker=warn,quipu_sinks=info,\
     quipu_client::cluster_view=warn,quipu_client::token=warn,quipu_outbox=info,\
     quipu_client::reader::fetcher=warn,quipu_client::reader::fetcher::answer=off";
