@@ -96,7 +96,7 @@ pub enum FlowVerb {
         #[arg(long)]
         reason: Option<String>,
     },
-    /// Retries a paused step, a failed compensation, or the tasks of an overdue instance.
+    /// Retries a paused step, a failed compensation, or an overdue instance.
     ///
     /// The new attempts have the same effect key.
     #[command(after_help = "Examples:\n  quipu flow retry order/4711\n  \

@@ -16,7 +16,7 @@ pub enum RulesVerb {
         #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
         topics: Vec<String>,
     },
-    /// Applies the rules to each event of the topics and fires their schedules, until it is stopped.
+    /// Applies the rules to events and fires their schedules, until it is stopped.
     ///
     /// A change of the file takes effect within a second.
     #[command(after_help = "Example:\n  quipu rules run rules.yml --topic complaints.v1")]

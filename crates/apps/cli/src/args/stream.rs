@@ -15,7 +15,7 @@ pub enum StreamVerb {
         quipu stream append patients 7f3a '{\"ward\":3}' --type PatientAdmitted --expect no-stream\n  \
         quipu stream append patients 7f3a --type VitalsTaken --id import-1 < vitals.jsonl")]
     Append(AppendArgs),
-    /// Prints the events of a stream in the order of their revisions, with their authors.
+    /// Prints the events of a stream in order, with their revisions and authors.
     ///
     /// Exits with code 3 if the stream does not exist or is deleted.
     #[command(after_help = "Examples:\n  quipu stream read patients 7f3a\n  \
