@@ -104,7 +104,7 @@ impl Publish {
         let topic = framework::topic(client, &ticket.topic).await?;
 
         let producer = client.default_producer()?;
-        let record = producer.submit(ticket.spread(record, &topic)).await?;
+        let record = producer.submit(ticket.spread(record, &topic, client.now())).await?;
         Delivery { id, record }.await?;
         Ok(ticket)
     }

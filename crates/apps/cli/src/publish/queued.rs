@@ -33,8 +33,9 @@ impl Delay {
     }
 
     pub(super) fn attach(&self, record: NewRecord) -> anyhow::Result<(NewRecord, Ticket)> {
-        let ticket = Ticket::new(&record, self.due.time(self.client.now()));
-        Ok((ticket.spread(ticket.attach(record)?, &self.metadata), ticket))
+        let now = self.client.now();
+        let ticket = Ticket::new(&record, self.due.time(now));
+        Ok((ticket.spread(ticket.attach(record)?, &self.metadata, now), ticket))
     }
 }
 

@@ -106,7 +106,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         queues.due_time(name, ticket.due()).await?;
         if is_ticket_new(exchange)? {
             let topic = framework::topic(&session.client, name).await?;
-            record = ticket.spread(record, &topic);
+            record = ticket.spread(record, &topic, session.client.now());
         }
         if record.key != given_key && record.partition.is_none() {
             // The ticket was drawn for the key before its schema encoded it.

@@ -85,7 +85,7 @@ impl Queues {
         record.topic = Arc::clone(&topic.name);
         let due = self.due_time(&record.topic, due).await?;
         let ticket = Ticket::new(&record, due);
-        Ok((ticket.spread(ticket.attach(record)?, &topic), ticket))
+        Ok((ticket.spread(ticket.attach(record)?, &topic, self.shared.channels.now()), ticket))
     }
 
     /// Checks a delay as [`Self::delay`] does, and returns its due time.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use quipu_types::queue::{DUE_HEADER, TICKET_HEADER, TicketSecret};
+use quipu_types::queue::{DUE_HEADER, TICKET_HEADER, TicketSecret, is_ticket_expired};
 use quipu_types::record::RecordHeader;
 use quipu_types::{ErrorCode, TimestampMs, key_hash};
 use serde::{Deserialize, Serialize};
@@ -89,8 +89,13 @@ impl Ticket {
     /// Places the ticket's record among all current partitions, instead of those with which the
     /// topic was created. The ticket must not have been cancelled yet, because a cancellation
     /// reaches only the partitions that exist.
+    ///
+    /// A record that was due long before `now` loses its ticket, for which a node would reject it.
     #[must_use]
-    pub fn spread(&self, mut record: NewRecord, topic: &Topic) -> NewRecord {
+    pub fn spread(&self, mut record: NewRecord, topic: &Topic, now: TimestampMs) -> NewRecord {
+        if is_ticket_expired(self.due, now) {
+            record.headers.retain(|header| header.key() != TICKET_HEADER);
+        }
         if record.partition.is_none() && topic.partitions() > topic.partitions_first {
             record.topic = Arc::clone(&topic.name);
             record.partition = Some(self.partition(topic.partitions()));
