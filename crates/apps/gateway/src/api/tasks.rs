@@ -181,7 +181,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
         call.parse_body_within(BODY_BYTES_MAX, example)?;
     let pause = pause.map(|it| duration("pause", &it)).transpose()?;
     let flow = call.flow()?;
-    let TaskReceipt { lock, instance_key, revision } = parse_receipt(&receipt, flow.store())?;
+    let receipt = parse_receipt(&receipt, flow.store());
 
     let outcome = match (result, output, error, is_final, pause) {
         (Verdict::Succeeded, output, None, None, None) => success(output.as_deref()),
@@ -191,9 +191,12 @@ pub(super) async fn report(call: Call) -> Result<Response> {
         (Verdict::Rejected, None, Some(error), None, None) => {
             Outcome::Failed { error, is_final: true }
         }
-        (Verdict::Renew, None, None, None, None) => return settle_lock(&call, lock.renew()).await,
+        (Verdict::Renew, None, None, None, None) => {
+            return settle_lock(&call, receipt?.lock.renew()).await;
+        }
         (Verdict::Defer, None, None, None, pause) => {
-            return settle_lock(&call, lock.defer(pause.unwrap_or(DEFER_PAUSE_DEFAULT))).await;
+            let pause = pause.unwrap_or(DEFER_PAUSE_DEFAULT);
+            return settle_lock(&call, receipt?.lock.defer(pause)).await;
         }
         _ => {
             let why = "send `output` only with succeeded, `error` exactly with failed and rejected, \
@@ -202,6 +205,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
         }
     };
 
+    let TaskReceipt { lock, instance_key, revision } = receipt?;
     call.run(move |_| async move {
         Box::pin(flow.report_with_pause(&instance_key, revision, &lock, outcome, pause)).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
