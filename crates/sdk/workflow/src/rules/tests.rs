@@ -188,7 +188,9 @@ async fn a_backlog_of_signals_without_an_instance_waits_once_unless_they_are_opt
         review(&bus).await;
         let signal = json!({"signal": "read", "flow": "review", "key": "event.key", "optional": is_optional});
         let rules = json!([{"when": "A", "then": [signal, "B"]}]).to_string();
-        run(&bus, &rules, ["{}"; 3].map(typed)).await;
+        // A producer would use the wall clock, which does not stand still with that of the test.
+        let triggers = ["{}"; 3].map(|value| typed(value).timestamp(bus.client().now()));
+        run(&bus, &rules, triggers).await;
         assert_eq!(records(&bus, "B").await.len(), 3);
         assert_eq!(records(&bus, "in.dlq").await.len(), letters);
     }

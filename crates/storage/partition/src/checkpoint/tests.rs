@@ -63,14 +63,14 @@ fn queues_are_a_section_after_the_producers() {
             &[
                 &[version],
                 &plain[1..plain.len() - CRC_BYTES],
-                &[kind, 0, 0, 0, length, 1, 0, 0, 0, 0, 0, 0],
+                &[kind, 0, 0, 0, length, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0],
             ]
             .concat(),
         )
     };
-    assert_eq!(state.encode(), with(1, 1, 7));
-    assert_eq!(PartitionCheckpoint::decode(&with(1, 1, 7)), Ok(state));
-    for invalid in [with(2, 1, 7), with(1, 2, 7), with(1, 1, 6), with(1, 1, 8)] {
+    assert_eq!(state.encode(), with(1, 1, 10));
+    assert_eq!(PartitionCheckpoint::decode(&with(1, 1, 10)), Ok(state));
+    for invalid in [with(2, 1, 10), with(1, 2, 10), with(1, 1, 9), with(1, 1, 11)] {
         PartitionCheckpoint::decode(&invalid).unwrap_err();
     }
 }
