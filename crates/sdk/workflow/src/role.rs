@@ -24,14 +24,11 @@ impl Flow {
         F: Future<Output = Result<T>>,
     {
         Self::check_name(self.name())?;
-        let known = *self.0.role.lock();
-        let role = match known {
-            Some(role) => role,
-            None => self.learn_role().await?,
-        };
+        let was_known = self.0.role.lock().is_some();
+        let role = self.role().await?;
 
         let result = Box::pin(command(role)).await;
-        if known.is_some() && result.as_ref().is_err_and(Error::is_denied) {
+        if was_known && result.as_ref().is_err_and(Error::is_denied) {
             let current = self.learn_role().await?;
             if current != role {
                 return Box::pin(command(current)).await;
@@ -42,17 +39,20 @@ impl Flow {
 
     /// Whether a list of queues is certain to include `queue`, if it exists.
     pub(crate) async fn may_list_queue(&self, queue: &str) -> Result<bool> {
-        let known = *self.0.role.lock();
-        let role = match known {
-            Some(role) => role,
-            None => self.learn_role().await?,
-        };
-        if role == Role::Writer || self.may("join", queue).await? {
+        if self.role().await? == Role::Writer || self.may("join", queue).await? {
             return Ok(true);
         }
 
         let admin = self.client().admin();
         Ok(Box::pin(admin.test_access(None, "inspect")).await?.is_allowed)
+    }
+
+    async fn role(&self) -> Result<Role> {
+        let known = *self.0.role.lock();
+        match known {
+            Some(role) => Ok(role),
+            None => self.learn_role().await,
+        }
     }
 
     async fn learn_role(&self) -> Result<Role> {
