@@ -13,7 +13,7 @@ use super::{Change, Outcome, area, hidden, input};
 use crate::oidc::random_text;
 use crate::pages::flows::status;
 use crate::pages::instance::label;
-use crate::parts::Tone;
+use crate::parts::{self, Tone};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
@@ -49,7 +49,7 @@ fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
             }
             (details(verb))
         }
-        (Tone::Warning.notice(format!("This {outcome}.")))
+        (Tone::Warning.notice(parts::sentence(&format!("This {outcome}."))))
         (carried)
         (hidden("seen", situation(instance)))
         (hidden(REQUEST_ID, random_text()))

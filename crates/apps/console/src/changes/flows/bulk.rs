@@ -62,6 +62,7 @@ impl Bulk<'_> {
         }
 
         let counted = shown::counted(instances.len(), "instance");
+        let warning = format!("For each of them, this {}.", effect(&self.verb));
         let rows = instances
             .iter()
             .map(|it| row![it.key, status(it.state), it.step.as_deref().unwrap_or_default()]);
@@ -81,7 +82,7 @@ impl Bulk<'_> {
                     self.verb.name()
                 )))
             }
-            (Tone::Warning.notice(format!("For each of them, this {}.", effect(&self.verb))))
+            (Tone::Warning.notice(parts::sentence(&warning)))
             (self.carried)
             (hidden(REQUEST_ID, random_text()))
             @for it in instances {
