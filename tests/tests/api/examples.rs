@@ -44,9 +44,9 @@ fn packages_of(package: &str) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-fn typed_events_add_only_their_macros_to_a_worker() -> Result<()> {
+fn typed_events_add_only_their_macros_and_the_json_check_to_a_worker() -> Result<()> {
     let (events, worker) = (packages_of("quipu-events")?, packages_of("quipu-worker")?);
-    let expected = ["quipu-events", "quipu-macros"];
+    let expected = ["quipu-events", "quipu-json", "quipu-macros"];
     assert_eq!(Vec::from_iter(events.difference(&worker)), expected);
     Ok(())
 }
