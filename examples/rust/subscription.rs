@@ -42,7 +42,7 @@ async fn renew(task: Task<Month>, State(flow): State<Flow>) -> Result<(), Nack> 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let flow = Flow::new(&Bus::from_env("subscriptions").await?, "subscription");
-    flow.apply(include_str!("../subscription.yaml")).await?;
+    flow.apply(include_str!("subscription.yaml")).await?;
     let worker = flow
         .worker()
         .state(flow.clone())
