@@ -4,9 +4,10 @@ import os
 import sys
 
 import httpx
+import postgresql
 import pytest
 from cluster import Cluster
-from node import Process, until
+from node import Fixture, Process, until
 from quipu._http import nodes
 
 
@@ -34,6 +35,22 @@ class HttpCluster(Cluster):
 def shared():
     with HttpCluster(secure=True) as cluster:
         yield cluster, cluster.token("service", "publish:*", "subscribe:*", "create:*", "join:*")
+
+
+class DatabaseHost(Fixture):
+    """Owns the database server, because the fixture `cluster` kills its own programs after each test."""
+
+    def start_nodes(self) -> None:
+        pass
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """The URL of a PostgreSQL server. The tests share its database, each with its own tables."""
+    with DatabaseHost() as owner:
+        port = owner.reserve_address().split(":")[1]
+        with postgresql.database(owner, postgresql.programs(), port):
+            yield f"postgresql://postgres@127.0.0.1:{port}/postgres"
 
 
 @pytest.fixture
