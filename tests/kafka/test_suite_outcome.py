@@ -28,6 +28,7 @@ RUNNERS = [
     "tests/backup/run.py",
     "tests/asyncapi/check.py asyncapi.json",
     "clients/python/tests/run.py",
+    "clients/python/tests/run.py --quick",
     "deploy/tests/run.py",
     "deploy/tests/kubernetes/run.py --part 1",
     "deploy/prometheus/tests/run.py --offline",

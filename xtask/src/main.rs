@@ -66,7 +66,7 @@ Usage: cargo xtask <verb>
           --help builds the suite, then lists its options
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
   console build, then test the console in Chromium and the HTTP API with schemathesis; see --help
-  python  build, then test the Python package; arguments go to pytest
+  python  build, then test the Python package; --quick for a subset; other arguments go to pytest
   scenarios
           build, then play the scenarios of examples/ on three secure nodes while nodes are
           killed; arguments go to pytest

@@ -63,6 +63,12 @@ pub(crate) const BROWSER: Packages = &[
     ("fonts-jetbrains-mono", &["/usr/share/fonts/truetype/jetbrains-mono"]),
 ];
 
+/// What the long tests of the Python package start. Pyright runs on Node.js.
+pub(crate) const PYTHON: Packages = &[
+    ("nodejs", &["/usr/bin/node", "/usr/local/bin/node"]),
+    ("prometheus", &["/usr/bin/prometheus"]),
+];
+
 /// The checker of Debian packages.
 pub(crate) const LINTIAN: Packages = &[("lintian", &["/usr/bin/lintian"])];
 

@@ -124,12 +124,17 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::Python(&python::KAFKA, &["--part", "foreign"])],
     },
     Part {
+        name: "python",
+        about: "the Python package, its types and its guides",
+        inputs: OF_APPS,
+        steps: &[Step::Python(&python::PACKAGE, &[])],
+    },
+    Part {
         name: "apps-1",
-        about: "the console, the Python package and the Rust examples",
+        about: "the console and the Rust examples",
         inputs: OF_APPS,
         steps: &[
             Step::Python(&python::CONSOLE, &[]),
-            Step::Python(&python::PACKAGE, &[]),
             Step::Binaries(&["--test=programs", "--examples"]),
         ],
     },

@@ -22,7 +22,7 @@ const EXAMPLES: &[&str] = &["--examples"];
 
 pub(crate) const KAFKA: PythonSuite = suite("tests/kafka/run.py", &[], &[]);
 pub(crate) const CONSOLE: PythonSuite = suite("tests/console/run.py", EXAMPLES, packages::BROWSER);
-pub(crate) const PACKAGE: PythonSuite = suite("clients/python/tests/run.py", &[], &[]);
+pub(crate) const PACKAGE: PythonSuite = suite("clients/python/tests/run.py", &[], packages::PYTHON);
 pub(crate) const SCENARIOS: PythonSuite = suite("tests/scenarios/run.py", EXAMPLES, &[]);
 pub(crate) const SINKS: PythonSuite = suite("tests/sinks/run.py", &[], &[]);
 pub(crate) const RESTORE_DRILL: PythonSuite = suite("tests/backup/run.py", EXAMPLES, &[]);

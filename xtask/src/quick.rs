@@ -27,6 +27,7 @@ const JOBS: usize = 2;
 /// that take minutes, and the Kafka clients that Debian does not package.
 const PYTHON: &[(&str, &PythonSuite, &[&str])] = &[
     ("tests", &python::KAFKA, &["--part", "quick"]),
+    ("clients/python", &python::PACKAGE, &["--quick"]),
     // The checks with `_notice` in their names test the other checks.
     ("deploy", &python::DEPLOY, &["helm", "compose", "systemd", "--skip", "_notice"]),
     // A new package in the workspace can break the build of the image.
@@ -44,6 +45,9 @@ const FURTHER_INPUTS: &[(&str, &[&str])] = &[
     ("deploy", parts::OF_DEPLOY),
     ("deploy", BINARY),
     ("jepsen", BINARY),
+    ("clients/python", &["clients/python", "tests/kafka"]),
+    ("clients/python", BINARY),
+    ("clients/python", DOCUMENTS),
     ("crates/apps/cli", DOCUMENTS),
     ("crates/apps/quipu", DOCUMENTS),
     ("crates/sdk/client", DOCUMENTS),
@@ -119,7 +123,7 @@ pub(crate) fn test(chosen: &Choice) -> Result<()> {
     }
     let began = run::now();
     packages::install()?;
-    if ["tests", "jepsen", "deploy"].iter().any(|package| chosen.has(package)) {
+    if ["tests", "jepsen", "deploy", "clients/python"].iter().any(|package| chosen.has(package)) {
         packages::install_for_tests()?;
     }
 
@@ -250,6 +254,8 @@ mod tests {
         assert!(affects("crates/testing/testkit/src/lib.rs", "examples/rust"));
         assert!(affects("proto/access.proto", "crates/sdk/client"));
         assert!(affects("docs/tutorial.md", "crates/sdk/client"));
+        assert!(affects("clients/python/pyproject.toml", "clients/python"));
+        assert!(affects("crates/apps/gateway/src/lib.rs", "clients/python"));
         assert!(affects(".cargo/config.toml", "crates/base/derive"));
     }
 
