@@ -26,9 +26,9 @@ paths:
         - { name: after, in: query, schema: { type: string }, description: "Queues deliver the event after this time, such as `10m`." }
         - { name: at, in: query, schema: { type: string }, description: "Queues deliver the event at this time: RFC 3339, or milliseconds since 1970." }
         - { name: Delay-Ticket, in: header, schema: { type: string }, description: "Instead of `after` or `at`: a ticket that the caller has drawn for this topic and key. It cancels the copies of all attempts." }
-        - { name: Delay-Ticket-Is-New, in: header, schema: { type: boolean }, description: "Nobody can have cancelled the ticket yet, so the event may go to a partition that was added to the topic." }
-        - { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
-        - { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
+        - $ref: "#/components/parameters/ticketIsNew"
+        - $ref: "#/components/parameters/handledBy"
+        - $ref: "#/components/parameters/handlingWait"
         - $ref: "#/components/parameters/idempotencyKey"
         - name: ce-type
           in: header
@@ -58,6 +58,7 @@ paths:
         - $ref: "#/components/parameters/after"
         - $ref: "#/components/parameters/partitions"
         - { name: Last-Event-ID, in: header, schema: { type: string }, description: The last `id` of an earlier stream. It overrides `after` and `from`. }
+        - $ref: "#/components/parameters/exact"
       responses:
         "200":
           description: A stream without an end.
@@ -77,6 +78,9 @@ paths:
         - $ref: "#/components/parameters/encode"
         - $ref: "#/components/parameters/create"
         - $ref: "#/components/parameters/idempotencyKey"
+        - $ref: "#/components/parameters/ticketIsNew"
+        - $ref: "#/components/parameters/handledBy"
+        - $ref: "#/components/parameters/handlingWait"
       requestBody:
         required: true
         content:
@@ -105,6 +109,8 @@ paths:
         - $ref: "#/components/parameters/after"
         - $ref: "#/components/parameters/limit"
         - $ref: "#/components/parameters/partitions"
+        - $ref: "#/components/parameters/exact"
+        - { name: wait, in: query, schema: { type: string, default: 0s }, description: "How long to wait for a record, at most `30s`. It excludes `until`." }
       responses:
         "200":
           description: Up to `limit` records or 4 MiB.
@@ -134,6 +140,7 @@ paths:
         - $ref: "#/components/parameters/from"
         - $ref: "#/components/parameters/limit"
         - $ref: "#/components/parameters/partitions"
+        - $ref: "#/components/parameters/exact"
       responses:
         "200":
           description: Up to `limit` records or 4 MiB. The list is empty if none arrived in time.
@@ -266,6 +273,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/topic"
         - $ref: "#/components/parameters/queue"
+        - $ref: "#/components/parameters/exact"
       requestBody:
         content: { application/json: { schema: { $ref: "#/components/schemas/Receive" } } }
       responses:
@@ -357,6 +365,7 @@ paths:
         - $ref: "#/components/parameters/stream"
         - { name: from, in: query, schema: { type: string, default: "1" }, description: "The first revision, or `last` for only the last event." }
         - $ref: "#/components/parameters/limit"
+        - $ref: "#/components/parameters/exact"
       responses:
         "200":
           description: Up to `limit` events or 4 MiB.
@@ -384,6 +393,7 @@ paths:
         Running instances keep their version. Needs `create`, `publish`, `subscribe` and `join` on `flow.NAME.*`.
       parameters:
         - $ref: "#/components/parameters/flow"
+        - { name: if_missing, in: query, schema: { type: boolean, default: false }, description: Whether a flow that has a definition keeps it. }
       requestBody:
         required: true
         content:
@@ -598,6 +608,18 @@ paths:
         "204": { description: It is stored. }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
+  /v1/node:
+    get:
+      operationId: describeNode
+      summary: Describe the node that responds
+      description: Any login may call it.
+      parameters: []
+      responses:
+        "200":
+          description: Whether the node is `quipu dev`.
+          content: { application/json: { schema: { type: object, required: [is_dev], properties: { is_dev: { type: boolean } } } } }
+        4XX: { $ref: "#/components/responses/Problem" }
+        5XX: { $ref: "#/components/responses/Problem" }
 components:
   securitySchemes:
     bearer: { type: http, scheme: bearer, description: An API token or a JWT. }
@@ -632,6 +654,10 @@ components:
       in: query
       schema: { type: array, maxItems: 256, items: { $ref: "#/components/schemas/Partition" } }
       description: The partitions to read. The default is all of them, if the topic has at most 256.
+    exact: { name: exact, in: query, schema: { type: boolean, default: false }, description: "Whether a JSON `value` is a string too, so that it keeps every byte." }
+    ticketIsNew: { name: Delay-Ticket-Is-New, in: header, schema: { type: boolean }, description: "Nobody can have cancelled the ticket yet, so the event may go to a partition that was added to the topic." }
+    handledBy: { name: handled_by, in: query, schema: { type: string }, description: Respond when this queue has settled the event. }
+    handlingWait: { name: wait, in: query, schema: { type: string }, description: "How long to wait with `handled_by`: by default `10s`, at most `30s`. With `0s`, `handling` is always `pending`." }
     encode: { name: encode, in: query, schema: { type: boolean, default: true }, description: "Whether JSON is encoded with the topic's schema, if it has one." }
   responses:
     Problem:
@@ -823,11 +849,12 @@ components:
             allOf:
               - $ref: "#/components/schemas/Record"
               - type: object
-                required: [receipt, deliveries, alone, lock_ms]
+                required: [receipt, deliveries, alone, last, lock_ms]
                 properties:
                   receipt: { type: string }
                   deliveries: { type: integer, description: Counts from 1. }
                   alone: { type: boolean, description: The record may have crashed earlier receivers. }
+                  last: { type: boolean, description: "If this delivery fails, the record becomes a dead letter." }
                   lock_ms: { type: integer, description: How long the lock lasts unless it is renewed. }
         error: { $ref: "#/components/schemas/Problem", description: Why a dead letter could not be stored. }
     Verdict:

@@ -118,7 +118,8 @@ fn described() -> BTreeMap<&'static str, (&'static str, &'static str)> {
         let (kind, about) = rest.split_once(" | ")?;
         Some((name, (kind, about)))
     });
-    rows.collect()
+    // If services export a metric too, the row of the nodes counts, which is the first.
+    rows.rev().collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

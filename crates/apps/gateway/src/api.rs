@@ -1,8 +1,10 @@
 //! The routes under `/v1`. `openapi.yaml` and `docs/reference/http.md` describe each.
 
+mod delay;
 mod events;
 mod flows;
 mod groups;
+mod handled_by;
 mod instances;
 mod page;
 mod publish;
@@ -13,6 +15,7 @@ mod settle;
 mod streams;
 mod tasks;
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,18 +26,20 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_client::{ErrorCode, NewTopic, framework};
+use quipu_insight::document::Document;
 use quipu_runtime::TaskGroup;
 use quipu_types::TopicName;
 use quipu_types::limits::STREAM_NAME_BYTES_MAX;
 use quipu_workflow::Flow;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::exchange::Exchange;
 use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_DEFAULT, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 use crate::route::{self, Route};
 use crate::session::Session;
+use crate::site::Service;
 
 const OPENAPI: &str = include_str!("../openapi.yaml");
 
@@ -52,22 +57,26 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "GET",
         "/v1/topics/{topic}/events",
-        (&["from", "after", "partition"], |call| Box::pin(events::stream(call))),
+        (&["from", "after", "partition", "exact"], |call| Box::pin(events::stream(call))),
     ),
     (
         "POST",
         "/v1/topics/{topic}/records",
-        (&["encode", "create"], |call| Box::pin(publish::records(call))),
+        (&["encode", "create", "handled_by", "wait"], |call| Box::pin(publish::records(call))),
     ),
     (
         "GET",
         "/v1/topics/{topic}/records",
-        (&["from", "until", "after", "limit", "partition"], |call| Box::pin(records::read(call))),
+        (&["from", "until", "after", "limit", "partition", "exact", "wait"], |call| {
+            Box::pin(records::read(call))
+        }),
     ),
     (
         "POST",
         "/v1/groups/{group}/receive",
-        (&["topic", "wait", "from", "limit", "partition"], |call| Box::pin(groups::receive(call))),
+        (&["topic", "wait", "from", "limit", "partition", "exact"], |call| {
+            Box::pin(groups::receive(call))
+        }),
     ),
     ("POST", "/v1/groups/{group}/acks", (&[], |call| Box::pin(groups::acknowledge(call)))),
     ("GET", "/v1/topics/{topic}/queues", (&[], |call| Box::pin(queues::list(call)))),
@@ -82,7 +91,7 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "POST",
         "/v1/topics/{topic}/queues/{queue}/receive",
-        (&[], |call| Box::pin(receive::receive(call))),
+        (&["exact"], |call| Box::pin(receive::receive(call))),
     ),
     (
         "POST",
@@ -103,14 +112,14 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "GET",
         "/v1/topics/{topic}/streams/{stream}",
-        (&["from", "limit"], |call| Box::pin(call.run(streams::read))),
+        (&["from", "limit", "exact"], |call| Box::pin(call.run(streams::read))),
     ),
     (
         "DELETE",
         "/v1/topics/{topic}/streams/{stream}",
         (&["expected"], |call| Box::pin(streams::delete(call))),
     ),
-    ("PUT", "/v1/flows/{flow}", (&[], |call| Box::pin(call.run(flows::apply)))),
+    ("PUT", "/v1/flows/{flow}", (&["if_missing"], |call| Box::pin(call.run(flows::apply)))),
     ("GET", "/v1/flows/{flow}", (&[], |call| Box::pin(call.run(flows::describe)))),
     ("POST", "/v1/flows/{flow}/instances", (&[], |call| Box::pin(call.run(flows::start)))),
     (
@@ -142,6 +151,7 @@ const ROUTES: &[Route<Handler>] = &[
     ("POST", "/v1/flows/{flow}/wait", (&[], |call| Box::pin(tasks::wait(call)))),
     ("POST", "/v1/flows/{flow}/tasks", (&[], |call| Box::pin(tasks::receive(call)))),
     ("POST", "/v1/flows/{flow}/results", (&[], |call| Box::pin(tasks::report(call)))),
+    ("GET", "/v1/node", (&[], |call| Box::pin(ready(Ok(describe_node(&call)))))),
 ];
 
 /// An authenticated request.
@@ -155,20 +165,23 @@ struct Call {
     /// The action on an instance in the path, if it has one.
     verb: String,
     body: Bytes,
+    /// The form of the records in the response, which the parameter `exact` selects.
+    render: page::Render,
+    is_dev: bool,
     tasks: TaskGroup,
 }
 
 pub(crate) async fn respond(
     exchange: Arc<Exchange>,
     body: Body,
-    tasks: &TaskGroup,
+    service: &Service,
 ) -> Result<Response> {
     if exchange.is_safe() && exchange.path == "/v1/openapi.yaml" {
         return Ok(([(CONTENT_TYPE, "application/yaml")], OPENAPI).into_response());
     }
 
     let session = exchange.authenticate(None).await?;
-    let body = exchange.read(body).await?;
+    let body = exchange.memory().read(body, remedy_for_large_body(&exchange.path)).await?;
     let ((parameters, handler), [name, item, verb]) =
         route::find(ROUTES, &exchange.head.method, &exchange.path)?;
     exchange.query.check_names(parameters)?;
@@ -185,7 +198,28 @@ pub(crate) async fn respond(
         quipu_types::queue::check_name(&item)?;
     }
 
-    handler(Call { exchange, session, name, item, verb, body, tasks: tasks.clone() }).await
+    let render: page::Render = match exchange.query.one::<bool>("exact")? {
+        Some(true) => |record, schemas| Document::quoted(record, schemas),
+        Some(false) | None => |record, schemas| Document::decoded(record, schemas),
+    };
+    let is_dev = service.site.is_dev;
+    let tasks = service.tasks.clone();
+    handler(Call { exchange, session, name, item, verb, body, render, is_dev, tasks }).await
+}
+
+fn remedy_for_large_body(path: &str) -> &'static str {
+    match path.strip_prefix("/v1/flows/").and_then(|rest| rest.split_once('/')) {
+        Some((_, "results")) => {
+            "the result is not stored, so the action will run again unless you report `failed` \
+             with `is_final`, or an output of at most 64 KiB"
+        }
+        Some(_) => "store large data elsewhere, and pass a reference",
+        None => "send fewer or smaller records",
+    }
+}
+
+fn describe_node(call: &Call) -> Response {
+    document(&json!({ "is_dev": call.is_dev }))
 }
 
 impl Call {

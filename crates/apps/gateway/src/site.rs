@@ -65,6 +65,8 @@ pub struct Site {
     pub url: PublicUrl,
     /// The other origins whose pages may call `/v1`.
     pub origins: Vec<String>,
+    /// Whether the node is `quipu dev`.
+    pub is_dev: bool,
     pub pages: Pages,
 }
 
@@ -148,7 +150,7 @@ impl Service {
         let response = if is_listed && exchange.head.method == Method::OPTIONS {
             preflight(exchange)
         } else if is_api {
-            api::respond(Arc::clone(exchange), body, &self.tasks).await?
+            api::respond(Arc::clone(exchange), body, self).await?
         } else {
             (self.site.pages)(Arc::clone(exchange), body).await
         };

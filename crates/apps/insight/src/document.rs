@@ -105,6 +105,14 @@ impl<'r> Document<'r> {
         document
     }
 
+    /// Like [`Self::decoded`], but a JSON value is a string too, so that no parser changes it.
+    pub fn quoted(record: &'r Record, schemas: &Resolved) -> Self {
+        Self {
+            value: record.value.as_deref().map(Content::plain),
+            ..Self::decoded(record, schemas)
+        }
+    }
+
     /// The JSON form of a record that has no offset in its partition.
     pub fn unplaced(record: &'r Record) -> Self {
         Self { offset: None, ..Self::of(record) }

@@ -91,7 +91,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
 
         let mut console = String::new();
         if let Some(port) = http {
-            let url = gateway::start_http(&settings, cluster, port, &listeners);
+            let url = gateway::start_http(&settings, gateway::Mode::Dev, cluster, port, &listeners);
             let login_command = if admin.is_some() { Some(quipu.as_str()) } else { None };
             console = local::console_line(&url, login_command) + "\n";
         }

@@ -11,6 +11,13 @@ use quipu_server::config::{Config, OidcConfig};
 use quipu_server::startup::HttpPort;
 use quipu_types::{ClusterId, Enforcement, TimestampMs};
 
+/// The command that has started the node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Dev,
+    Serve,
+}
+
 /// Serves the schema registry until `tasks` is cancelled, and returns its URL.
 pub(crate) fn start_registry(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
     let url = port.url();
@@ -23,6 +30,7 @@ pub(crate) fn start_registry(config: &Config, port: HttpPort, tasks: &TaskGroup)
 /// Serves `/v1` and the console until `tasks` is cancelled, and returns their URL.
 pub(crate) fn start_http(
     config: &Config,
+    mode: Mode,
     cluster: ClusterId,
     port: HttpPort,
     tasks: &TaskGroup,
@@ -42,7 +50,8 @@ pub(crate) fn start_http(
         is_read_only: http.is_read_only,
         provider,
     };
-    let site = Site { url, origins: http.origins.clone(), pages: console.into_pages() };
+    let is_dev = mode == Mode::Dev;
+    let site = Site { url, origins: http.origins.clone(), is_dev, pages: console.into_pages() };
 
     start_thread("http", config, tasks, |gateway, tasks| {
         let gateway = Gateway { hosts: gateway.hosts.strict(), ..gateway };

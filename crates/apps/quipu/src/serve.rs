@@ -28,7 +28,9 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
         let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, .. } = ready;
         let schemas =
             schema_registry.map(|port| gateway::start_registry(&settings, port, &listeners));
-        let console = http.map(|port| gateway::start_http(&settings, cluster, port, &listeners));
+        let console = http.map(|port| {
+            gateway::start_http(&settings, gateway::Mode::Serve, cluster, port, &listeners)
+        });
         tracing::info!(seconds = elapsed.as_secs_f64(), console, "ready");
         if let Some(dir) = dir {
             write_address(&dir.join("schema-registry"), schemas);

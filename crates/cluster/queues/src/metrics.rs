@@ -24,6 +24,12 @@ const RECORDS: Metric = Metric {
     help: "Unsettled records in the partitions that this node leads, by topic, queue and state: \
            backlog, ready, locked, delayed, retrying, blocked.",
 };
+/// The members of a group export it themselves. A sum over a queue's workers would be too high.
+const LAG: Metric = Metric {
+    name: "consumer_lag_messages",
+    help: "Unsettled records that are not delayed, in the partitions that this node leads, by \
+           topic, queue and service, which is the queue's name too.",
+};
 const OLDEST: Metric = Metric {
     name: "quipu_queue_oldest_seconds",
     help: "Longest wait of a ready record in the partitions that this node leads, by topic and \
@@ -66,6 +72,7 @@ const STREAMS_HOLDER: &str = "(streams)";
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
     describe_gauge!(RECORDS.name, Unit::Count, RECORDS.help);
+    describe_gauge!(LAG.name, Unit::Count, LAG.help);
     describe_gauge!(OLDEST.name, Unit::Seconds, OLDEST.help);
     describe_gauge!(AGE.name, Unit::Seconds, AGE.help);
     describe_gauge!(FULL.name, Unit::Count, FULL.help);
@@ -121,6 +128,8 @@ impl Queues {
                 ] {
                     add(RECORDS, &format!("{labels},state=\"{state}\""), records);
                 }
+                let lag = sum(|it| it.backlog + it.ready + it.locked + it.retrying + it.blocked);
+                add(LAG, &format!("{labels},service=\"{name}\""), lag);
                 add(OLDEST, &labels, oldest_ms as f64 / 1e3);
                 let age_ms = summaries().map(|it| it.unsettled_age_ms).max().unwrap_or(0);
                 add(AGE, &labels, age_ms as f64 / 1e3);

@@ -143,6 +143,18 @@ impl Flow {
     /// # Errors
     /// `INVALID_FLOW`, `DENIED`.
     pub async fn apply(&self, text: &str) -> Result<Applied> {
+        self.apply_up_to(u64::MAX, text).await
+    }
+
+    /// As [`Self::apply`], but a flow that has a definition keeps it.
+    ///
+    /// # Errors
+    /// As [`Self::apply`].
+    pub async fn apply_if_missing(&self, text: &str) -> Result<Applied> {
+        self.apply_up_to(1, text).await
+    }
+
+    async fn apply_up_to(&self, version_max: u64, text: &str) -> Result<Applied> {
         let definition = Definition::parse(text)?;
         let flow = self.name().to_owned();
         if definition.flow != flow {
@@ -160,9 +172,12 @@ impl Flow {
 
         loop {
             let versions = Box::pin(self.versions()).await?;
-            Box::pin(self.declare_queues(&definition, &versions)).await?;
             let head = versions.head;
-            if versions.readable.get(&head) == Some(&definition) {
+            let may_replace = head < version_max;
+            if may_replace {
+                Box::pin(self.declare_queues(&definition, &versions)).await?;
+            }
+            if !may_replace || versions.readable.get(&head) == Some(&definition) {
                 return Ok(Applied { flow, version: head, is_new: false, warnings: Vec::new() });
             }
 

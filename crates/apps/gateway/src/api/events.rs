@@ -125,7 +125,10 @@ impl Stream {
     /// next round finds added partitions.
     async fn follow(&mut self) -> Result<()> {
         let mut extent = self.refresh_extent().await?;
-        let cursor = self.cursor.as_ref().expect("`refresh_extent` sets it");
+        let cursor = self.cursor.as_mut().expect("`refresh_extent` sets it");
+        if self.partitions.is_empty() {
+            page::add_partitions(cursor, &extent)?;
+        }
         // Do this lookup before `resume`, whose errors reset the client's position. A failed lookup
         // must not cause a reset.
         extent.pass_open_transactions(cursor).await?;
@@ -186,7 +189,7 @@ impl Stream {
         let mut text = String::new();
         let mut write_start = 0;
 
-        for line in page::read(&self.call.session, extent, RECORDS_MAX, fetched).await? {
+        for line in page::read(&self.call, extent, RECORDS_MAX, fetched).await? {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
                     writeln!(text, "id: {cursor}").expect("writing to a String cannot fail");

@@ -35,7 +35,10 @@ pub(super) async fn apply(call: Call) -> Result<Response> {
     let flow = call.flow()?;
     // Parsing is expensive, so it follows the check.
     call.require(&format!("publish:flow.{}.definition", flow.name())).await?;
-    let applied = flow.apply(text).await?;
+    let applied = match call.exchange.query.one::<bool>("if_missing")? {
+        Some(true) => flow.apply_if_missing(text).await?,
+        Some(false) | None => flow.apply(text).await?,
+    };
     let status = if applied.is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok((status, document(&json!(applied))).into_response())
 }

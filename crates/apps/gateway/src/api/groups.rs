@@ -10,7 +10,7 @@ use quipu_insight::groups::positions;
 use quipu_types::dead_letters;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::{Call, check_topic, json, page, wait_time};
 use crate::limits::RECORDS_MAX;
@@ -27,29 +27,23 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
 
     let deadline = Instant::now() + wait;
-    let stopping = call.tasks.token();
     let (lines, Unread { extent, skipped_count }) = loop {
         let mut unread = find_unread(&call, &topic).await?;
         let had_lag = unread.skipped_count > 0 || !unread.extent.is_empty();
-        let lines = page::read(&call.session, &mut unread.extent, limit, Vec::new()).await?;
+        let lines = page::read(&call, &mut unread.extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
             // The records at the unread offsets were deleted or skipped, so there is nothing to ack.
             // Advance the group's positions here, or its lag would stay.
             advance_positions(&call, &unread.extent.starts()).await?;
         }
-        if !lines.is_empty() || unread.skipped_count > 0 || Instant::now() >= deadline {
+        if !lines.is_empty() || unread.skipped_count > 0 {
             break (lines, unread);
         }
 
         // Wait for a new record. The next round reads it from the group's positions.
-        let _permit = call.session.stream_permit()?;
-        let mut reader = page::tail(&call.session, &unread.extent).await?;
-        let waiting = timeout_at(deadline, stopping.run_until_cancelled(reader.next()));
-        let Ok(Some(Some(new_record))) = waiting.await else {
-            // The deadline has passed, the node is stopping, or the reader has ended.
+        if !page::wait_for_more(&call, &unread.extent, deadline).await? {
             break (lines, unread);
-        };
-        new_record?;
+        }
     };
 
     let token_prefix = token_prefix(&call.name);

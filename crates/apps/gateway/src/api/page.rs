@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::{Error, OffsetOutOfRange, Reader, Record};
-use quipu_insight::decode::Decoder;
+use quipu_client::{Error, ErrorCode, OffsetOutOfRange, Reader, Record};
+use quipu_insight::decode::{Decoder, Resolved};
 use quipu_insight::document::Document;
 use quipu_insight::extent::{Cursor, Extent};
 use quipu_insight::scan::STEP_TIME;
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use super::Call;
 use crate::limits::{BODY_BYTES_MAX, CLUSTER_TIMEOUT};
 use crate::problem::{Problem, Result};
 use crate::session::Session;
@@ -20,11 +21,32 @@ const TAIL_FETCH_BYTES: usize = 64 << 10;
 /// How long a leader may hold a fetch at the end of a topic before it responds without records.
 const TAIL_FETCH_WAIT: Duration = Duration::from_secs(2);
 
+/// Gives a record its JSON form.
+pub(super) type Render = for<'r> fn(&'r Record, &Resolved) -> Document<'r>;
+
 /// A record as a JSON object on one line.
 pub(super) struct Line {
     pub(super) partition: u32,
     pub(super) offset: u64,
     pub(super) json: String,
+}
+
+/// Gives a cursor the partitions of an extent of the whole topic. Those that were added since
+/// start at 0, so that [`resume`] notices if their first records are deleted.
+pub(super) fn add_partitions(cursor: &mut Cursor, extent: &Extent) -> Result<()> {
+    let unknown = cursor.offsets.keys().find(|it| !extent.ranges.contains_key(*it));
+    if let Some(partition) = unknown
+        && cursor.topic == extent.id
+    {
+        // Without its offset in the next token, the caller would read the partition again.
+        let detail = format!("this node does not know partition {partition} of the token yet");
+        return Err(Problem::new(ErrorCode::ControllerUnavailable, detail));
+    }
+
+    for partition in extent.ranges.keys() {
+        cursor.offsets.entry(*partition).or_insert(0);
+    }
+    Ok(())
 }
 
 /// Starts an extent at a cursor, or fails if that would skip records.
@@ -51,17 +73,18 @@ pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
 /// Takes up to `limit` records or [`BODY_BYTES_MAX`] from the extent, but at least one if it has one.
 /// `fetched` are its first records, if the caller already has them. A failure leaves it unchanged.
 pub(super) async fn read(
-    session: &Session,
+    call: &Call,
     extent: &mut Extent,
     limit: usize,
     fetched: Vec<Record>,
 ) -> Result<Vec<Line>> {
-    let decoder = session.decoder.clone();
+    let decoder = call.session.decoder.clone();
+    let render = call.render;
     let mut rest = extent.clone();
 
-    let reading = session.run(move || {
+    let reading = call.session.run(move || {
         Box::pin(async move {
-            let lines = read_lines(&decoder, &mut rest, limit, fetched).await?;
+            let lines = read_lines(&decoder, render, &mut rest, limit, fetched).await?;
             Ok((lines, rest))
         })
     });
@@ -74,6 +97,7 @@ pub(super) async fn read(
 /// The job of [`read`]. It advances the extent past each record that it returns.
 async fn read_lines(
     decoder: &Decoder,
+    render: Render,
     extent: &mut Extent,
     limit: usize,
     mut fetched: Vec<Record>,
@@ -96,8 +120,8 @@ async fn read_lines(
 
         let schemas = decoder.resolve(&records).await;
         for record in &records {
-            let json = serde_json::to_string(&Document::decoded(record, &schemas))
-                .expect("a document is JSON");
+            let json =
+                serde_json::to_string(&render(record, &schemas)).expect("a document is JSON");
             total_bytes += json.len();
             if total_bytes > BODY_BYTES_MAX && !lines.is_empty() {
                 return Ok(lines);
@@ -129,6 +153,24 @@ pub(super) fn serialize_page(documents: impl Iterator<Item = impl Serialize>) ->
         lines.push(line);
     }
     lines
+}
+
+/// Returns whether a record followed the extent before `deadline`, and before the node began to stop.
+pub(super) async fn wait_for_more(call: &Call, extent: &Extent, deadline: Instant) -> Result<bool> {
+    if Instant::now() >= deadline {
+        return Ok(false);
+    }
+
+    let _permit = call.session.stream_permit()?;
+    let mut reader = tail(&call.session, extent).await?;
+    let stopping = call.tasks.token();
+    let waiting = timeout_at(deadline, stopping.run_until_cancelled(reader.next()));
+    let Ok(Some(Some(record))) = waiting.await else { return Ok(false) };
+    match record {
+        // The next read passes an undecodable record.
+        Ok(_) | Err(Error::Undecodable(_)) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Opens a reader for the records after the extent. Its buffer is minimal, because many requests

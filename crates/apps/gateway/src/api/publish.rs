@@ -1,25 +1,24 @@
 //! Publishes one event, or a list of records.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-use quipu_client::queue::{Due, Ticket};
 use quipu_client::{
     Effect, ErrorCode, NewRecord, NewTopic, Receipt, RecordHeader, TRACEPARENT, TRACESTATE,
     framework,
 };
-use quipu_insight::document::{Draft, timestamp};
+use quipu_insight::document::Draft;
 use quipu_insight::extent::READ_BYTES_MAX;
-use quipu_types::queue::Handling;
 use quipu_types::stream::ID_HEADER;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{Call, document, duration, wait_time};
+use super::delay::{self, DELAY_TICKET};
+use super::handled_by::HandledBy;
+use super::{Call, document};
 use crate::exchange::Exchange;
 use crate::limits::{CALL_TIMEOUT, RECORDS_MAX};
 use crate::problem::{Problem, Result};
@@ -27,9 +26,6 @@ use crate::session::is_for_deleted_topic;
 
 /// The `source` of a typed event whose request has no `ce-source`.
 const SOURCE: &str = "http";
-/// The request header with a ticket that the caller has drawn.
-const DELAY_TICKET: &str = "delay-ticket";
-const DELAY_TICKET_IS_NEW: &str = "delay-ticket-is-new";
 /// The most that the records of one request may hold after encoding.
 const ENCODED_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// curl and `fetch` send these content types unless they are given one.
@@ -66,15 +62,15 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     let has_given_id = header_text(&draft.headers, ID_HEADER).is_some();
     draft = add_envelope(draft, name)?;
 
-    let due = due(exchange)?;
-    let mut ticket = given_ticket(exchange, due)?;
+    let due = delay::due(exchange)?;
+    let mut ticket = delay::given_ticket(exchange, due)?;
     if let Some(ticket) = &ticket {
         let record = ticket.attach(draft.into_record(name.as_str()));
         draft = record.map_err(|error| Problem::invalid(DELAY_TICKET, error))?.into();
     }
     let given_key = draft.key.clone();
 
-    let handled_by = handled_by(exchange)?;
+    let mut handled_by = HandledBy::of(&call)?;
     let encoding = encoding(exchange)?;
     // A delay or a wait for handling needs an existing queue. A new topic would have none, so do
     // not create a topic for those requests.
@@ -104,24 +100,10 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         ticket = Some(new_ticket);
     } else if let Some(ticket) = &ticket {
         queues.due_time(name, ticket.due()).await?;
-        if is_ticket_new(exchange)? {
-            let topic = framework::topic(&session.client, name).await?;
-            record = ticket.spread(record, &topic, session.client.now());
-        }
-        if record.key != given_key && record.partition.is_none() {
-            // The ticket was drawn for the key before its schema encoded it.
-            record = place_by_ticket(&call, record, ticket).await?;
-        }
+        record = delay::place(&call, record, given_key).await?;
     }
-
-    let mut awaited = None;
-    if let Some((queue, wait)) = handled_by {
-        let event_type =
-            exchange.header("ce-type").map(|it| percent_decode(it.as_bytes()).decode_utf8_lossy());
-        let handler = queues.handler(name, &queue, event_type.as_deref()).await?;
-        let permit = if wait.is_zero() { None } else { Some(session.stream_permit()?) };
-        awaited = Some((handler, wait, permit));
-        record = record.header(quipu_events::HANDLED_BY, queue);
+    if let Some(handled_by) = &mut handled_by {
+        record = handled_by.mark(&call, record).await?;
     }
 
     let receipt = session.publish(record).await.map_err(|problem| match &ticket {
@@ -139,62 +121,10 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         result["ticket"] = if is_repeated && due.is_some() { Value::Null } else { json!(ticket) };
     }
 
-    if let Some((queue, wait, _permit)) = awaited {
-        let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
-        // With a wait of zero, do not query the queue at all. Even one query would delay the
-        // response while the partition has no leader.
-        let handling = if wait.is_zero() {
-            None
-        } else {
-            call.tasks.token().run_until_cancelled(waiting).await
-        };
-        result["handling"] = json!(handling.unwrap_or(Handling::Pending));
+    if let Some(handled_by) = &mut handled_by {
+        result["handling"] = json!(handled_by.wait(&call, &receipt).await);
     }
     Ok(document(&result))
-}
-
-fn due(exchange: &Exchange) -> Result<Option<Due>> {
-    let query = &exchange.query;
-    if exchange.header("quipu-due").is_some() {
-        return Err(Problem::invalid("quipu-due", "use ?after=10m or ?at=2027-01-01T09:00Z"));
-    }
-    match (query.one::<String>("after")?, query.one::<String>("at")?) {
-        (None, None) => Ok(None),
-        (Some(after), None) => Ok(Some(duration("after", &after)?.into())),
-        (None, Some(at)) => {
-            let why = "use a time such as 2027-01-01T09:00Z, and write + as %2B";
-            Ok(Some(timestamp(&at).ok_or_else(|| Problem::invalid("at", why))?.into()))
-        }
-        (Some(_), Some(_)) => Err(Problem::invalid("at", "`after` is also given: remove one")),
-    }
-}
-
-fn given_ticket(exchange: &Exchange, due: Option<Due>) -> Result<Option<Ticket>> {
-    let Some(text) = exchange.header(DELAY_TICKET) else { return Ok(None) };
-    if due.is_some() {
-        return Err(Problem::invalid(DELAY_TICKET, "it has the due time: remove `after` or `at`"));
-    }
-    text.parse::<Ticket>().map(Some).map_err(|error| Problem::invalid(DELAY_TICKET, error))
-}
-
-fn is_ticket_new(exchange: &Exchange) -> Result<bool> {
-    let Some(text) = exchange.header(DELAY_TICKET_IS_NEW) else { return Ok(false) };
-    text.parse().map_err(|_| Problem::invalid(DELAY_TICKET_IS_NEW, "use `true` or `false`"))
-}
-
-async fn place_by_ticket(call: &Call, record: NewRecord, ticket: &Ticket) -> Result<NewRecord> {
-    let topic = framework::topic(&call.session.client, &call.name).await?;
-    let partition = Some(ticket.partition(topic.partitions_first));
-    Ok(NewRecord { topic: Arc::clone(&topic.name), partition, ..record })
-}
-
-/// The queue to wait for, and how long.
-fn handled_by(Exchange { query, .. }: &Exchange) -> Result<Option<(String, Duration)>> {
-    match (query.one("handled_by")?, query.one::<String>("wait")?) {
-        (None, None) => Ok(None),
-        (None, Some(_)) => Err(Problem::invalid("wait", "name the queue: ?handled_by=NAME")),
-        (Some(queue), wait) => Ok(Some((queue, wait_time(wait.as_deref().or(Some("10s")))?))),
-    }
 }
 
 /// Creates the missing topic if the request asks for that. With an `Idempotency-Key` it creates a
@@ -289,30 +219,88 @@ pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
 }
 
 pub(super) async fn records(call: Call) -> Result<Response> {
-    create_topic(&call).await?;
-    let topic_kind = topic_kind(&call).await?;
     let call = Arc::new(call);
-    let job_call = Arc::clone(&call);
-    let parsing = call.session.run(|| {
+    let encoding = encoding(&call.exchange)?;
+    let mut handled_by = HandledBy::of(&call)?;
+    if call.wants_creation()? && handled_by.is_none() {
+        create_topic_for_lines(&call).await?;
+    }
+    let topic_kind = topic_kind(&call).await?;
+
+    let (parsed, given_keys) = parse_lines(&call, encoding).await?;
+    if let Some(due) = delay::last_due(&call, &parsed) {
+        call.session.client.queues().due_time(&call.name, due).await?;
+    }
+    let mut records = Vec::new();
+    for (record, given_key) in parsed.into_iter().zip(given_keys) {
+        let mut record = delay::place(&call, record, given_key).await?;
+        if let Some(handled_by) = &mut handled_by {
+            record = handled_by.mark(&call, record).await?;
+        }
+        records.push(record);
+    }
+
+    let mut receipts = store(&call, &records, topic_kind).await?;
+    if receipts.iter().all(|result| result.as_ref().is_err_and(is_for_deleted_topic)) {
+        // The session remembered a deleted topic. Another topic may have its name now.
+        receipts = store(&call, &records, topic_kind).await?;
+    }
+    drop(records);
+
+    let mut results = Vec::new();
+    for receipt in receipts {
+        results.push(match receipt {
+            Ok(receipt) => {
+                let mut result = position(&receipt, topic_kind);
+                if let Some(handled_by) = &mut handled_by {
+                    result["handling"] = json!(handled_by.wait(&call, &receipt).await);
+                }
+                Ok(result)
+            }
+            Err(problem) => Err(problem),
+        });
+    }
+    Ok(report(&results))
+}
+
+/// Creates a missing topic, unless the body is invalid or has a delay, which needs a queue.
+async fn create_topic_for_lines(call: &Arc<Call>) -> Result<()> {
+    let Err(error) = framework::topic(&call.session.client, &call.name).await else {
+        return Ok(());
+    };
+    if error.is_not_found() {
+        let (records, _) = parse_lines(call, Encoding::Verbatim).await?;
+        if delay::last_due(call, &records).is_none() {
+            return create_topic(call).await;
+        }
+    }
+    Err(error.into())
+}
+
+/// The records in the body, and the keys that they had before encoding.
+async fn parse_lines(
+    call: &Arc<Call>,
+    encoding: Encoding,
+) -> Result<(Vec<NewRecord>, Vec<Option<Bytes>>)> {
+    let job_call = Arc::clone(call);
+    let parsing = call.session.run(move || {
         Box::pin(async move {
-            let encoding = encoding(&job_call.exchange)?;
             let lines = job_call.body.split(|byte| *byte == b'\n');
-            parse(&job_call, encoding, "line", lines, Ok).await
+            let mut given_keys = Vec::new();
+            let drafts = parse(&job_call, encoding, "line", lines, |draft| {
+                given_keys.push(draft.key.clone());
+                Ok(draft)
+            });
+            let records = drafts.await?.into_iter().map(|it| it.into_record(&job_call.name));
+            Ok((Vec::from_iter(records), given_keys))
         })
     });
-    let drafts = parsing.await?;
-
-    let mut results = store(&call, &drafts, topic_kind).await?;
-    if results.iter().all(|result| result.as_ref().is_err_and(is_for_deleted_topic)) {
-        // The session remembered a deleted topic. Another topic may have its name now.
-        results = store(&call, &drafts, topic_kind).await?;
-    }
-    Ok(report(&results, topic_kind))
+    parsing.await
 }
 
 async fn store(
     call: &Call,
-    drafts: &[Draft],
+    records: &[NewRecord],
     topic_kind: TopicKind,
 ) -> Result<Vec<Result<Receipt>>> {
     let producer = &call.session.producer;
@@ -320,8 +308,8 @@ async fn store(
     let deadline = Instant::now() + CALL_TIMEOUT;
     let mut deliveries = Vec::new();
 
-    for draft in drafts {
-        let submitting = Box::pin(producer.submit(draft.clone().into_record(call.name.as_str())));
+    for record in records {
+        let submitting = Box::pin(producer.submit(record.clone()));
         let submitted = if Instant::now() >= deadline {
             None
         } else if topic_kind == TopicKind::Store {
@@ -358,7 +346,7 @@ pub(super) async fn parse(
     encoding: Encoding,
     unit: &str,
     documents: impl Iterator<Item = &[u8]>,
-    complete: impl Fn(Draft) -> Result<Draft>,
+    mut complete: impl FnMut(Draft) -> Result<Draft>,
 ) -> Result<Vec<Draft>> {
     let key = call.idempotency_key()?;
 
@@ -426,13 +414,13 @@ fn too_large(limit: usize, what: &str) -> Problem {
 }
 
 /// The result of each record. Unless all are stored, the response is the problem of the first failure.
-fn report(results: &[Result<Receipt>], topic_kind: TopicKind) -> Response {
+fn report(results: &[Result<Value>]) -> Response {
     let result_list = Value::from_iter(results.iter().map(|result| match result {
-        Ok(receipt) => position(receipt, topic_kind),
+        Ok(position) => position.clone(),
         Err(problem) => json!({ "error": problem.document() }),
     }));
 
-    let Some(mut problem) = results.iter().find_map(|result| result.clone().err()) else {
+    let Some(mut problem) = results.iter().find_map(|result| result.as_ref().err().cloned()) else {
         return document(&json!({ "results": result_list }));
     };
 

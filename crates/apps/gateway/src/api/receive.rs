@@ -40,6 +40,7 @@ struct Delivery<'r> {
     receipt: String,
     deliveries: u32,
     alone: bool,
+    last: bool,
     lock_ms: u128,
 }
 
@@ -248,10 +249,11 @@ async fn prepare_response(
     let records = Vec::from_iter(locked.iter().map(|it| it.record.clone()));
     let schemas = call.session.decoder.resolve(&records).await;
     let lines = page::serialize_page(locked.iter().map(|lock| Delivery {
-        record: Document::decoded(&lock.record, &schemas),
+        record: (call.render)(&lock.record, &schemas),
         receipt: settle::encode_receipt(lock),
         deliveries: lock.deliveries,
         alone: lock.is_alone,
+        last: lock.is_last_delivery,
         lock_ms: lock.lock_time.as_millis(),
     }));
 

@@ -6,7 +6,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quipu_client::stream::Expected;
 use quipu_client::{NewRecord, NewTopic, framework};
-use quipu_insight::document::Document;
 use quipu_types::stream::{check_count, check_name};
 use serde::Deserialize;
 use serde_json::json;
@@ -101,7 +100,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     };
     let max = call.limit()?.try_into().expect("at most 1,000");
 
-    let Call { session, name, item, .. } = call;
+    let Call { session, name, item, render, .. } = call;
     let streams = session.client.streams();
     let page = match from {
         Some(from) => streams.read(&name, &item, from, max).await?,
@@ -109,7 +108,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     };
 
     let schemas = session.decoder.resolve(&page.events).await;
-    let lines = page::serialize_page(page.events.iter().map(|it| Document::decoded(it, &schemas)));
+    let lines = page::serialize_page(page.events.iter().map(|it| render(it, &schemas)));
     let last = page.events[..lines.len()].last();
     let head = page.head;
     let events = lines.join(",");

@@ -81,7 +81,7 @@ impl Draft {
             "headers" => self.headers = headers(json.get())?,
             // Only a stored or a received record has these fields.
             "topic" | "offset" | "revision" | "author" | "envelope" | "ack" => {}
-            "receipt" | "deliveries" | "alone" | "lock_ms" => {}
+            "receipt" | "deliveries" | "alone" | "last" | "lock_ms" => {}
             "decoded" | "schema_id" | "schema_error" => {}
             "decoded_key" | "key_schema_id" | "key_schema_error" => {}
             _ => return Err("only the fields value, key, headers, partition and timestamp".into()),
