@@ -3,12 +3,16 @@
 import os
 import sys
 
-import httpx
 import postgresql
 import pytest
 from cluster import Cluster
 from node import Fixture, Process, until
-from quipu._http import nodes
+from quipu import Bus
+from quipu._errors import unreachable
+from quipu._http import Node
+from quipu._io import drive
+from quipu._nodes import Nodes
+from quipu._time import Deadline
 
 
 class HttpCluster(Cluster):
@@ -72,12 +76,28 @@ def topic(request, cluster):
 
 @pytest.fixture
 def lose_response(cluster, monkeypatch):
-    """A function after whose call the next successful response is lost."""
+    """A function after whose call the next successful response is lost, if its path contains the given text."""
 
-    def lose(response):
-        if response.is_success:
-            hooks.clear()
-            raise httpx.ReadError("lost")
+    send = Node.send
+    losses = []
 
-    monkeypatch.setitem(nodes().client.event_hooks, "response", hooks := [])
-    return lambda: hooks.append(lose)
+    async def send_and_lose(node, request, wire):
+        response = await send(node, request, wire)
+        if losses and losses[0] in request.target:
+            del losses[0]
+            raise unreachable("the response is lost", is_sent=True)
+        return response
+
+    monkeypatch.setattr(Node, "send", send_and_lose)
+    return lambda path="": losses.append(path)
+
+
+@pytest.fixture
+def bus(cluster):
+    return Bus("test")
+
+
+@pytest.fixture
+def api(cluster):
+    """The blocking form of `Nodes.request`."""
+    return lambda method, path, **options: drive(Nodes("test").request(method, path, Deadline(60), **options))

@@ -1,22 +1,19 @@
-from itertools import islice
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from node import ROOT, until
-from quipu import QuipuError, cancel, new_ticket, publish, stream, ticket_headers
-from quipu._http import nodes, route
-from quipu._ticket import ticket_text
-
-
-def wait_for_delayed(topic, count):
-    path = route(topic, "queues", "mail")
-    until(f"{count} delayed events", lambda: nodes().send("GET", path)["delayed"] == count)
+from quipu import Message, QuipuError
+from quipu._nodes import route
+from quipu._ticket import ticket_headers, ticket_text
 
 
 @pytest.fixture
-def reminders(cluster, topic):
+def wait_for_delayed(cluster, api, topic):
+    """Gives the topic a queue, and returns a function that waits for its number of delayed events."""
+    path = route(topic, "queues", "mail")
     cluster.quipu("topic", "create", topic, "--partitions", "3")
-    nodes().send("PUT", route(topic, "queues", "mail"))
-    return topic
+    api("PUT", path)
+    return lambda count: until(f"{count} delayed events", lambda: api("GET", path)["delayed"] == count)
 
 
 def test_tickets_match_the_documented_vectors():
@@ -27,26 +24,49 @@ def test_tickets_match_the_documented_vectors():
             assert f"`{value}`" in page
 
 
-def test_all_copies_of_a_retried_event_are_cancelled(reminders, lose_response):
+def test_all_copies_of_retried_events_are_cancelled(bus, topic, wait_for_delayed, lose_response):
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
     lose_response()
-    published = publish(reminders, {}, after=3600)
-    assert published.ticket not in repr(published)
-    assert [it.event_id for it in islice(stream(reminders), 2)] == [published.event_id] * 2
-    wait_for_delayed(reminders, 2)
+    results = bus.publish_many([Message({}, key=key, at=tomorrow) for key in (None, None, "ana", "zoë")], topic=topic)
+    wait_for_delayed(8)
 
-    cancel(published)
-    wait_for_delayed(reminders, 0)
+    for published in results:
+        assert published.ticket not in repr(published)
+        bus.cancel(published.ticket)
+    wait_for_delayed(0)
 
 
-def test_an_event_with_an_unknown_outcome_is_cancelled(reminders, lose_response):
+def test_an_event_with_an_unknown_outcome_is_cancelled(bus, topic, wait_for_delayed, lose_response, monkeypatch):
     lose_response()
-    error = pytest.raises(QuipuError, publish, reminders, {}, key="ana", after=3600, retry_for=0).value
-    wait_for_delayed(reminders, 1)
+    with monkeypatch.context() as patch, pytest.raises(QuipuError) as raised:
+        # No time is left for a second attempt.
+        patch.setattr("quipu._nodes.FIRST_PAUSE", 60)
+        bus.publish({}, topic=topic, key="ana", after=3600)
+    assert raised.value.effect == "unknown"
+    wait_for_delayed(1)
 
-    cancel(error.ticket)
-    wait_for_delayed(reminders, 0)
+    bus.cancel(raised.value.ticket)
+    wait_for_delayed(0)
 
 
-def test_a_ticket_for_another_key_is_rejected(reminders):
-    ticket = new_ticket(reminders, key="ana", after=3600)
-    pytest.raises(QuipuError, publish, reminders, {}, key="ben", ticket=ticket).match("MALFORMED")
+def test_a_due_event_cannot_be_cancelled_and_no_ticket_is_logged(bus, topic, wait_for_delayed, lose_response, caplog):
+    due = bus.publish({}, topic=topic, at=datetime.now(UTC) - timedelta(minutes=1))
+    pytest.raises(QuipuError, bus.cancel, due.ticket).match("TOO_LATE")
+
+    ticket = bus.publish({}, topic=topic, after=3600).ticket
+    lose_response()
+    bus.cancel(ticket)
+    assert "retrying" in caplog.text
+    assert ticket.split("~")[3] not in caplog.text
+
+
+def test_a_repeat_in_a_store_has_no_ticket(bus, api, topic):
+    api("PUT", route(topic, "queues", "mail"), params={"create": True, "store": True})
+    first, repeat = (bus.publish({}, topic=topic, key="ana", id="R-1", after=3600) for _ in range(2))
+    assert first.ticket
+    pytest.raises(ValueError, lambda: repeat.ticket).match("the first call")
+
+
+def test_a_delay_needs_a_queue(bus, topic):
+    bus.publish({}, topic=topic)
+    pytest.raises(QuipuError, bus.publish, {}, topic=topic, after=3600).match("INVALID_DELAY")

@@ -1,214 +1,261 @@
-"""A received event, and the ways to settle it."""
+"""Declares the types of events, and reads stored records. docs/formats/envelope.md has the rules."""
 
+import base64
+import dataclasses
 import json
-from collections.abc import Mapping
-from contextvars import ContextVar
-from datetime import datetime, timedelta
-from enum import Enum
-from functools import cached_property
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any, TypeVar, cast
 
-from ._http import RESPONSE_WAIT, RETRY_WAIT, Nodes, QuipuError, log, retry
-from ._ids import DerivedIds
+import pydantic_core
+from pydantic import BaseModel, TypeAdapter
 
+from ._errors import DecodeError
 
-class Cause(NamedTuple):
-    event_id: str
-    correlation_id: str | None
-    request_ids: DerivedIds
+T = TypeVar("T")
 
+JSON = "application/json"
+BYTES = "application/octet-stream"
 
-# The event or task that is being handled. It is the cause of the events that its handler publishes.
-handled: ContextVar[Cause | None] = ContextVar("handled", default=None)
+encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+adapters: dict[Any, TypeAdapter[Any]] = {}
 
 
-class Reject(Exception):
-    """Raise it to fail without a retry. A handler's event becomes a dead letter, and a saga's step fails.
+@dataclass(frozen=True)
+class EventType:
+    name: str
+    topic: str | None
+    key: str | None
+    version: int
 
-    In a saga, it also states that this attempt had no effect, and needs no compensation.
+
+def event(
+    *, topic: str | None = None, key: str | None = None, name: str | None = None, version: int = 1
+) -> Callable[[type[T]], type[T]]:
+    """Declares a Pydantic model or a dataclass as a type of event. A subclass needs its own declaration.
+
+    Args:
+        topic: Where it is published. A type that is only appended to stores needs none.
+        key: The field whose text is the key. A queue with `order="key"` keeps the order of each key.
+        name: The name of the type in the envelope. The default is the name of the class.
+        version: Increase it if older programs must not read the new form. The class also reads earlier versions.
+
+    Raises:
+        TypeError: The class is neither a model nor a dataclass.
+        ValueError: It lacks the field `key`, a name is empty, or the version is not from 1 to 4294967295.
     """
+    if "" in (topic, name):
+        raise ValueError("the topic or the name of an event is empty: omit it, or pass a name")
+    if not 0 < version < 2**32:
+        raise ValueError(f"version is {version}: use 1 to {2**32 - 1}")
+
+    def declare(cls: type[T]) -> type[T]:
+        fields = field_names(cls)
+        if key is not None and key not in fields:
+            raise ValueError(f"{cls.__name__} has no field {key!r} for its key: use one of {fields}")
+        setattr(cls, "__quipu_event__", EventType(name or cls.__name__, topic, key, version))
+        return cls
+
+    return declare
 
 
-class Defer(Exception):
-    """Raise it in a handler to get the event again after `pause` seconds. This uses no attempt."""
-
-    def __init__(self, pause: float | timedelta = 1.0) -> None:
-        super().__init__(pause)
-        self.pause = pause if isinstance(pause, timedelta) else float(pause)
-
-
-class UndecodableError(ValueError):
-    """The schema of an event is unavailable, does not fit the event, or access to it is denied."""
+def field_names(cls: type[Any]) -> list[str]:
+    if issubclass(cls, BaseModel):
+        return [*cls.model_fields, *cls.model_computed_fields]
+    if dataclasses.is_dataclass(cls):
+        return [it.name for it in dataclasses.fields(cls)]
+    raise TypeError(f"{cls.__name__} is not a Pydantic model or a dataclass: put @quipu.event above @dataclass")
 
 
-class Lock:
-    retry_wait = RETRY_WAIT
-
-    def __init__(self, nodes: Nodes, path: str, delivery: dict[str, Any]) -> None:
-        self.nodes, self.path, self.receipt, self.is_held = nodes, path, delivery["receipt"], True
-        self.seconds: float = delivery["lock_ms"] / 1000
-        self.renewal_interval = self.seconds / 3
-
-    def settle(self, verdict: str, **details: Any) -> None:
-        """Sends only the first final verdict, so an event whose dead letter was not stored is never acknowledged."""
-        # If a node hangs, another one must be tried before the lock expires.
-        timeout = RESPONSE_WAIT if "error" in details else min(max(self.renewal_interval, 1), RESPONSE_WAIT)
-        if self.is_held:
-            if verdict != "renew":
-                self.is_held = False
-            seconds = self.renewal_interval if self.is_held else self.retry_wait
-            retry(f"send {verdict!r} to {self.path}", lambda: self.send(verdict, details, timeout), seconds)
-
-    def send(self, verdict: str, details: dict[str, Any], timeout: float) -> None:
-        body = [{"receipt": self.receipt, "verdict": verdict, **details}]
-        (result,) = self.nodes.send("POST", f"{self.path}/settle", json=body, timeout=timeout)["results"]
-        if "error" not in result:
-            return
-        error = QuipuError(result["error"])
-        limit = error.problem.get("fields", {}).get("limit") if error.code == "INVALID_DELAY" else None
-        if limit is None or details.get("pause") in (None, f"{limit}ms"):
-            raise error
-        log.warning("the pause is shortened: %s", error)
-        self.send(verdict, {**details, "pause": f"{limit}ms"}, timeout)
+def declared(cls: object) -> EventType | None:
+    return vars(cls).get("__quipu_event__") if isinstance(cls, type) else None
 
 
-class TypeName(str):
-    """The type of an event. It also equals an enum member with this `value`."""
-
-    @property
-    def value(self) -> str:
-        return str(self)
-
-    def __eq__(self, other: object) -> bool:
-        return bool(self.value == (str(other.value) if isinstance(other, Enum) else other))
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-    __hash__ = str.__hash__
+def adapter(annotation: Any) -> TypeAdapter[Any]:
+    if annotation not in adapters:
+        adapters[annotation] = TypeAdapter(annotation)
+    return adapters[annotation]
 
 
-class Event:
-    """An event of a topic. `event["name"]` is short for `event.payload["name"]`.
+def to_json(value: object) -> bytes:
+    """Raises `TypeError` for a value without a JSON form, and `ValueError` for NaN and invalid Unicode."""
+    cls = type(value)
+    try:
+        if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
+            plain = adapter(cls).dump_python(value, mode="json", by_alias=True, round_trip=True, warnings="error")
+        else:
+            plain = pydantic_core.to_jsonable_python(value, by_alias=True, round_trip=True)
+    except pydantic_core.PydanticSerializationError as error:
+        raise TypeError(f"cannot encode this {cls.__name__} as JSON: {error}") from None
+    return encoder.encode(plain).encode()
+
+
+@dataclass(frozen=True, kw_only=True)
+class Meta:
+    """What is known about a stored event, besides its value.
 
     Attributes:
-        event_id: The same for each delivery, and for the copies that a retried publish has stored.
-        deliveries: Counts from 1.
-        version: In a store, the revision of the event in the stream `aggregate_id`.
-        author: In a store, the login that stored the event. `source_user_id` is only what a publisher claims.
-        record: The record as the HTTP API returns it.
+        id: The same in each delivery, and in the copies that a retried publish has stored.
+        type: The name of the event's type, if it has one.
+        version: The version of that type.
+        topic: The topic or the store.
+        partition: The partition, from 0.
+        offset: The position in the partition.
+        key: The key. In a store, it names the stream.
+        tenant: The tenant that the publisher has stated.
+        source: The name of the publishing service.
+        user: The user that the publisher has stated. Nothing verifies it.
+        time: When the event was published, with a time zone.
+        correlation_id: The same in all events that follow from one first event.
+        causation_id: The id of the event whose handler has published this one.
+        headers: All headers. Here and in `key`, `text.encode(errors="surrogateescape")` restores any bytes.
+        deliveries: How often the queue has delivered the event, from 1.
+        revision: In a store, the position in the stream, from 1.
+        author: In a store, the login that has stored the event.
     """
 
-    def __init__(self, record: dict[str, Any], lock: Lock | None = None) -> None:
-        self.record, self._lock = record, lock
-        self.topic: str = record["topic"]
-        self.partition: int = record["partition"]
-        self.offset: int = record["offset"]
-        self.deliveries: int = record.get("deliveries", 1)
-        self.key: str | bytes | None = content(record["key"])
-        self.headers: dict[str, str | bytes | None] = {name: content(it) for name, it in record["headers"]}
-
-        def attribute(name: str, header: str) -> str | None:
-            value = record.get("envelope", {}).get(name) or self.headers.get(header)
-            return value if isinstance(value, str) else None
-
-        position = attribute("id", "quipu-redrive-origin") or f"{self.topic}/{self.partition}@{self.offset}"
-        self.event_id = attribute("id", "ce_id") or position
-        name = attribute("type", "ce_type") or text_field(record.get("decoded", record["value"]), "type")
-        if "quipu-deleted" in self.headers:
-            name = "StreamDeleted"
-        self.event_type = None if name is None else TypeName(name)
-        self.version: int | None = record.get("revision")
-        self.author: str | None = record.get("author")
-        self.aggregate_id, self.aggregate_type = self.key, attribute("aggregatetype", "ce_aggregatetype")
-        self.tenant_id = attribute("tenant", "ce_tenant")
-        self.source_service = attribute("source", "ce_source")
-        self.source_user_id = attribute("user", "ce_authid")
-        self.correlation_id = attribute("correlation_id", "ce_correlationid")
-        self.causation_id = attribute("causation_id", "ce_causationid")
-
-    @property
-    def timestamp(self) -> datetime:
-        """When the event was published."""
-        try:
-            return datetime.fromisoformat(self.record.get("envelope", {}).get("time") or self.record["timestamp"])
-        except ValueError:  # A publisher can state a year that `datetime` lacks.
-            return datetime.fromisoformat(self.record["timestamp"])
-
-    @cached_property
-    def payload(self) -> Any:
-        """The parsed JSON, or else text, or else bytes. Raises `UndecodableError`."""
-        if "decoded" in self.record:
-            return self.record["decoded"]
-        if "schema_error" in self.record:
-            raise UndecodableError(f"cannot decode {self}: {self.record['schema_error']}")
-        value = content(self.record["value"])
-        if text_field(value, "specversion") and "ce_type" not in self.headers:
-            return value.get("data", value)
-        try:
-            return json.loads(value) if isinstance(value, str) else value
-        except (ValueError, RecursionError):
-            return value
-
-    def __getitem__(self, name: str) -> Any:
-        return self.payload[name]
-
-    def __repr__(self) -> str:
-        return f"<Event {self.topic}/{self.partition}@{self.offset}>"
+    id: str
+    type: str | None = None
+    version: int = 1
+    topic: str
+    partition: int = 0
+    offset: int = 0
+    key: str | None = None
+    tenant: str | None = None
+    source: str | None = None
+    user: str | None = None
+    time: datetime = field(default_factory=lambda: datetime.now(UTC))
+    correlation_id: str | None = None
+    causation_id: str | None = None
+    headers: Mapping[str, str] = field(default_factory=dict[str, str])
+    deliveries: int = 1
+    revision: int | None = None
+    author: str | None = None
 
 
-def content(value: Any) -> Any:
-    return bytes.fromhex(value["hex"]) if isinstance(value, dict) and value.keys() == {"hex"} else value
+def read_meta(record: Mapping[str, Any]) -> Meta:
+    """Reads a record of a request with `exact=true`. No publisher can make it fail."""
+    headers = {name: as_text(value) for name, value in record["headers"]}
+    envelope = record.get("envelope", {})
+    fields = tagged_fields(record, headers)
+    inline = fields if is_structured(fields, headers) else {}
+
+    def attribute(name: str, header: str) -> str | None:
+        value = envelope.get(name) or headers.get(f"ce_{header}") or inline.get(header)
+        return value if isinstance(value, str) else None
+
+    position = f"{record['topic']}/{record['partition']}@{record['offset']}"
+    is_deletion = record["value"] is None and "quipu-deleted" in headers
+    return Meta(
+        id=attribute("id", "id") or headers.get("quipu-redrive-origin") or position,
+        type="StreamDeleted" if is_deletion else attribute("type", "type") or fields.get("type"),
+        version=envelope.get("version", 1),
+        topic=record["topic"],
+        partition=record["partition"],
+        offset=record["offset"],
+        key=None if record["key"] is None else as_text(record["key"]),
+        tenant=attribute("tenant", "tenant"),
+        source=attribute("source", "source"),
+        user=attribute("user", "authid"),
+        time=as_time(envelope.get("time")) or as_time(record["timestamp"]) or datetime.fromtimestamp(0, UTC),
+        correlation_id=attribute("correlation_id", "correlationid"),
+        causation_id=attribute("causation_id", "causationid"),
+        headers=headers,
+        deliveries=record.get("deliveries", 1),
+        revision=record.get("revision"),
+        author=record.get("author"),
+    )
 
 
-def text_field(value: Any, name: str) -> str | None:
-    return value[name] if isinstance(value, Mapping) and isinstance(value.get(name), str) else None
+def read_value(record: Mapping[str, Any], annotation: Any) -> Any:
+    """The value as `bytes`, or as any type that Pydantic validates. `Any` gives JSON, or else text, or else bytes."""
+    if annotation is bytes:
+        return as_bytes(record["value"])
+
+    headers = dict(record["headers"])
+    content_type = headers.get("content-type")
+    event_type = declared(annotation)
+    try:
+        if event_type:
+            check_envelope(record.get("envelope", {}), event_type)
+        data = read_data(record, headers, is_declared=event_type is not None)
+        if annotation is Any or annotation is object:
+            return data if content_type == BYTES else guess(data)
+        if annotation is str and content_type != JSON:
+            return data.decode()
+        return adapter(annotation).validate_json(data)
+    except ValueError as error:
+        position = f"{record['topic']}/{record['partition']}@{record['offset']}"
+        raise DecodeError(f"cannot decode {position}: {error}") from error
 
 
-def failure(error: BaseException | str) -> dict[str, str]:
-    return {"error": str(error)[:2000].encode(errors="replace").decode(), "error_type": type(error).__name__}
+def check_envelope(envelope: Mapping[str, Any], event_type: EventType) -> None:
+    if "error" in envelope:
+        raise ValueError(envelope["error"])
+    if (version := envelope.get("version", 1)) > event_type.version:
+        raise ValueError(f"it has version {version} of {event_type.name}, and this program {event_type.version}")
 
 
-def lock_of(event: Event) -> Lock:
-    if event._lock is None:
-        raise ValueError(f"{event} was not received from a queue, so it cannot be settled")
-    return event._lock
+def read_data(record: Mapping[str, Any], headers: Mapping[str, Any], *, is_declared: bool) -> bytes:
+    """The value without the encoding of its schema, and without an envelope inside it."""
+    if "decoded" in record:
+        return json.dumps(record["decoded"]).encode()
+    if "schema_error" in record:
+        raise ValueError(record["schema_error"])
+    if record["value"] is None:
+        return b"null"
+
+    fields = tagged_fields(record, headers)
+    if is_structured(fields, headers):
+        if "data_base64" in fields:
+            return base64.b64decode(str(fields["data_base64"]))
+        return json.dumps(fields.get("data")).encode()
+    if is_declared and "data" in fields:
+        return json.dumps(fields["data"]).encode()
+    return as_bytes(record["value"])
 
 
-def ack(event: Event) -> None:
-    """Acknowledges an event now. Without this call, that happens when its handler returns."""
-    lock_of(event).settle("ack")
+def tagged_fields(record: Mapping[str, Any], headers: Mapping[str, Any]) -> dict[str, Any]:
+    """The fields of a value that names its own type, or else none."""
+    if "ce_type" in headers and not has_structured_type(headers):
+        return {}
+    value = record["decoded"] if "decoded" in record else guess(as_bytes(record["value"]))
+    fields = cast(dict[str, Any], value) if isinstance(value, dict) else {}
+    return fields if isinstance(fields.get("type"), str) else {}
 
 
-class DeadLetterHandler:
-    """Stores dead letters on request."""
-
-    def send_to_dlq(
-        self,
-        event: Event,
-        error: BaseException | str,
-        retry_count: int | None = None,
-        metadata: Mapping[str, object] | None = None,
-    ) -> None:
-        """Moves the event that is being handled to its queue's dead-letter topic, and blocks until it is stored.
-
-        `metadata` and `retry_count` become headers. After a `QuipuError`, the event stays in the queue.
-        Metadata that is invalid or too large is replaced by `metadata_error`.
-        """
-        pairs = {
-            name: str(it) for name, it in {"retry_count": retry_count, **(metadata or {})}.items() if it is not None
-        }
-        if not lock_of(event).is_held:
-            raise ValueError(f"{event} is already settled: call this once in its handler, and without `ack`")
-        try:
-            lock_of(event).settle("reject", metadata=pairs, **failure(error))
-        except QuipuError as failed:
-            if not pairs or failed.problem["status"] not in (400, 413):
-                raise
-            lock_of(event).is_held = True
-            lock_of(event).settle("reject", metadata={"metadata_error": str(failed)[:500]}, **failure(error))
+def is_structured(fields: Mapping[str, Any], headers: Mapping[str, Any]) -> bool:
+    """Whether the value is a whole CloudEvent. Behind an envelope in headers, `specversion` is an ordinary field."""
+    return "specversion" in fields and "id" in fields and ("ce_id" not in headers or has_structured_type(headers))
 
 
-def get_dlq_handler() -> DeadLetterHandler:
-    """Returns the object whose `send_to_dlq` stores a dead letter."""
-    return DeadLetterHandler()
+def has_structured_type(headers: Mapping[str, Any]) -> bool:
+    return str(headers.get("content-type")).lower().startswith("application/cloudevents")
+
+
+def guess(data: bytes) -> Any:
+    try:
+        return pydantic_core.from_json(data, allow_inf_nan=False)
+    except ValueError:
+        pass
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
+
+
+def as_bytes(content: str | dict[str, str] | None) -> bytes:
+    return bytes.fromhex(content["hex"]) if isinstance(content, dict) else (content or "").encode()
+
+
+def as_text(content: str | dict[str, str] | None) -> str:
+    return content if isinstance(content, str) else as_bytes(content).decode(errors="surrogateescape")
+
+
+def as_time(text: Any) -> datetime | None:
+    try:
+        return datetime.fromisoformat(text)
+    except (TypeError, ValueError):
+        # A publisher can state a year that `datetime` lacks.
+        return None

@@ -1,215 +1,232 @@
-"""Publishes single events."""
+"""Publishes records, and reports the result of each."""
 
 import asyncio
-import dataclasses
-import json
-from collections.abc import Mapping
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from enum import Enum
-from time import monotonic, sleep
-from typing import Any, Literal, TypedDict, Unpack
-from urllib.parse import quote
-from uuid import UUID, uuid4
+import itertools
+import time
+from collections import defaultdict, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal
 
-from ._event import handled, text_field
-from ._http import RETRY_WAIT, QuipuError, duration, log, nodes, present, retry, route, service
-from ._ticket import new_ticket
+import pydantic_core
 
-# In seconds. It is below `RESPONSE_WAIT`, after which a request moves to another node.
+from . import _lane, _metrics
+from ._envelope import Message, Record
+from ._errors import QuipuError, log
+from ._io import on_loop, sleep
+from ._lane import BYTES_MAX, RECORDS_MAX, Destination
+from ._nodes import FIRST_PAUSE, Nodes, retrying, route
+from ._ticket import Ticket
+from ._time import Deadline, duration
+
+# How many seconds one request waits for the handling of an event.
 POLL_WAIT = 8.0
 
-
-class Attributes(TypedDict, total=False):
-    """The optional attributes of an event. They are stored as text."""
-
-    event_id: object
-    key: object
-    source_service: object
-    source_user_id: object
-    correlation_id: object
+Handling = Literal["handled", "not_handled", "pending", "unknown"]
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclass(frozen=True)
 class Published:
-    """A stored event. It has a `ticket` if it is delayed, and `handling` if `handled_by` was given."""
+    """An event that is on the disks of a quorum, or in the outbox.
 
-    event_id: str
-    topic: str
-    partition: int
-    offset: int | None
-    ticket: str | None = dataclasses.field(repr=False)
-    handling: Literal["handled", "not_handled", "pending", "unknown"] | None
-
-
-def new_event_id() -> str:
-    """Returns a random UUID."""
-    return str(uuid4())
-
-
-def text(value: object) -> str:
-    if isinstance(value, bytes | type):
-        raise TypeError(f"{value!r} cannot be a type, key or id: pass a string")
-    return str(value.value if isinstance(value, Enum) else value)
-
-
-def to_json(value: object) -> object:
-    if isinstance(value, date | time):
-        return value.isoformat()
-    if isinstance(value, UUID | Decimal):
-        return str(value)
-    if isinstance(value, Enum):
-        return value.value
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return dataclasses.asdict(value)
-    raise TypeError(f"a payload cannot contain {type(value).__name__}: convert it to a JSON value")
-
-
-def encode(value: object) -> str:
-    return json.dumps(value, default=to_json, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-
-
-def new_record(event_type: object, tenant_id: object, payload: Any, given: Attributes) -> dict[str, Any]:
-    """A record as the HTTP API accepts it. It gets its id here, so that every attempt sends the same."""
-    if unknown := given.keys() - Attributes.__optional_keys__:
-        raise TypeError(f"unknown arguments {sorted(unknown)}: use {sorted(Attributes.__optional_keys__)}")
-    cause, user = handled.get(), given.get("source_user_id")
-    event_id = new_event_id() if given.get("event_id") is None else given["event_id"]
-    attributes = {
-        "id": event_id,
-        "type": event_type,
-        "source": given.get("source_service") or service(),
-        "tenant": tenant_id,
-        "authid": user,
-        "authtype": None if user is None else "app_user",
-        "correlationid": given.get("correlation_id") or (cause and cause.correlation_id) or event_id,
-        "causationid": cause and cause.event_id,
-    }
-    headers = {f"ce_{name}": text(it) for name, it in attributes.items() if it is not None}
-    for name, value in headers.items():
-        if not 0 < len(value.encode()) <= (limit := 256 if name == "ce_correlationid" else 512):
-            raise ValueError(f"the attribute {name} has {len(value.encode())} bytes: use 1 to {limit}")
-    key = given.get("key", tenant_id)
-    return {"key": None if key is None else text(key), "value": encode(payload), "headers": headers}
-
-
-def publish(
-    topic: str,
-    payload: Any = None,
-    *,
-    event: Mapping[str, Any] | None = None,
-    event_type: str | Enum | None = None,
-    tenant_id: object = None,
-    after: float | timedelta | None = None,
-    at: datetime | None = None,
-    ticket: str | None = None,
-    handled_by: str | None = None,
-    wait: float | timedelta = 10.0,
-    retry_for: float = RETRY_WAIT,
-    **attributes: Unpack[Attributes],
-) -> Published:
-    """Publishes JSON, and blocks until a quorum has it on disk. Creates a missing topic.
-
-    Args:
-        event: Instead of `payload`: an object whose fields `id` and `type` are those of the event.
-        tenant_id: Also the default `key`. A queue with `order="key"` keeps the order of each key.
-        after: Queues deliver the event after this many seconds.
-        at: Queues deliver the event at this time.
-        ticket: Instead of `after` or `at`: the result of `new_ticket`.
-        handled_by: Waits up to `wait` seconds until this queue has settled the event. If the wait fails,
-            `handling` is `pending` or `unknown`.
-        retry_for: How many seconds transient errors are retried before `QuipuError` is raised.
+    Attributes:
+        id: The id of the event.
+        topic: The topic that has it.
+        partition: Its partition, or `None` in the outbox.
+        offset: Its position in the partition, if that is known.
+        is_duplicate: Whether the topic is a store that already had an event with this id.
+        handling: With `handled_by`: `handled`, `not_handled` (a dead letter, or cancelled), `pending` at the
+            timeout, or `unknown` if the queue cannot be asked.
     """
-    if (event is None) == (payload is None):
-        raise TypeError("pass either `payload` or `event`")
-    needs_ticket = after is not None or at is not None
-    if needs_ticket and ticket is not None:
-        raise TypeError("a ticket has its due time: omit `after` and `at`")
-    if event is not None:
-        payload, event_type = dict(event), event_type or text_field(event, "type")
-        attributes.setdefault("event_id", event.get("id"))
-    seconds = wait.total_seconds() if isinstance(wait, timedelta) else float(wait)
-    record = new_record(event_type, tenant_id, payload, attributes)
-    if needs_ticket:
-        # Every attempt sends the same ticket, so that it cancels all copies.
-        ticket = new_ticket(topic, key=record["key"], after=after, at=at)
-    parameters = {
-        "create": "true",
-        "key": record["key"],
-        "handled_by": handled_by,
-        # The wait is a separate request, so that its retries do not store the event again.
-        "wait": handled_by and "0s",
-    }
-    headers = {name.replace("_", "-"): quote(it) for name, it in record["headers"].items()}
-    if ticket is not None:
-        headers["delay-ticket"] = quote(ticket)
-    if needs_ticket:
-        headers["delay-ticket-is-new"] = "true"
-    request = {"params": present(**parameters), "headers": headers, "content": record["value"]}
-    path = route(topic, "events")
-    try:
-        stored = retry(f"publish to {topic}", lambda: nodes().send("POST", path, **request), retry_for)
-    except QuipuError as error:
-        error.ticket = ticket
-        raise
-    if needs_ticket and stored.get("is_duplicate") and attributes.get("event_id") is not None:
-        log.warning("%s already had the event: if an earlier call stored it, only that ticket cancels it", topic)
-        stored["ticket"] = None
-    if handled_by:
-        stored["handling"] = wait_settled(stored, handled_by, seconds)
-    return Published(
-        record["headers"]["ce_id"], *map(stored.get, ("topic", "partition", "offset", "ticket", "handling"))
-    )
 
+    id: str
+    topic: str
+    partition: int | None = None
+    offset: int | None = None
+    is_duplicate: bool = False
+    handling: Handling | None = None
+    _ticket: Ticket | None = field(default=None, repr=False)
 
-def wait_settled(stored: Mapping[str, Any], queue: str, seconds: float) -> str:
-    """The event is stored, so a failure is logged and not raised."""
-    if stored["offset"] is None:
-        return "unknown"
-    path, deadline = route(stored["topic"], "queues", queue, "handling"), monotonic() + seconds
+    @property
+    def ticket(self) -> Ticket:
+        """The ticket for `Bus.cancel`.
 
-    def poll() -> str:
-        wait = duration(min(POLL_WAIT, max(0, deadline - monotonic())))
-        parameters = {"partition": stored["partition"], "offset": stored["offset"], "wait": wait}
-        return str(nodes().send("GET", path, params=parameters)["handling"])
-
-    try:
-        while (left := deadline - monotonic()) > 0:
-            if (handling := retry(f"wait for queue {queue}", poll, left)) != "pending":
-                return handling
-            sleep(0.05)  # A node that is stopping responds immediately.
-    except Exception as error:
-        log.warning("cannot check whether queue %s has handled the event: %s", queue, error)
-        if not (isinstance(error, QuipuError) and error.is_transient):
-            return "unknown"
-    return "pending"
-
-
-def cancel(published: Published | str) -> None:
-    """Withdraws all copies of a delayed event. Raises `QuipuError` with the code `TOO_LATE` if it is due."""
-    ticket = published if isinstance(published, str) else published.ticket
-    if not ticket:
+        Raises:
+            ValueError: The event is not delayed, or an earlier call may have stored it with another ticket.
+        """
+        if self._ticket is not None:
+            return self._ticket
+        if self.is_duplicate:
+            raise ValueError(f"{self.topic} already had the event: only the ticket of the first call cancels it")
         raise ValueError("the event is not delayed: publish it with `after` or `at`")
-    retry("cancel an event", lambda: nodes().send("DELETE", f"/v1/delayed/{quote(ticket, safe='')}"))
+
+    @staticmethod
+    def of(record: Record, stored: Mapping[str, Any] | None = None) -> "Published":
+        """The result for a record, from the position that a node has returned."""
+        stored = stored or {}
+        is_duplicate = stored.get("is_duplicate", False)
+        return Published(
+            id=record.id,
+            topic=stored.get("topic", record.topic),
+            partition=stored.get("partition"),
+            offset=stored.get("offset"),
+            is_duplicate=is_duplicate,
+            _ticket=record.ticket if record.is_id_random or not is_duplicate else None,
+        )
 
 
-class EventPublisher:
-    """Publishes typed events from code that is not asynchronous."""
+class PublishError(QuipuError):
+    """Some events of `publish_many` were not confirmed. Its code is that of the first.
 
-    def publish(
-        self, event_type: str | Enum, tenant_id: object, payload: Any, *, topic: str, **attributes: Unpack[Attributes]
-    ) -> str:
-        """The blocking form of `publish_event`."""
-        return publish(topic, payload, event_type=event_type, tenant_id=tenant_id, **attributes).event_id
+    Attributes:
+        results: For each event in order, its `Published` or its `QuipuError`.
+        failed: The events with an error. Pass them to `publish_many` to send them again with the same ids.
+    """
+
+    def __init__(self, results: list[Published | QuipuError], failed: list[Message]) -> None:
+        first = next(it for it in results if isinstance(it, QuipuError))
+        detail = f"{len(failed)} of {len(results)} events were not confirmed; the first: {first.problem['detail']}"
+        has_no_effect = all(isinstance(it, QuipuError) and it.effect == "none" for it in results)
+        super().__init__(first.problem | {"detail": detail, "effect": "none" if has_no_effect else "unknown"})
+        self.args = (results, failed)
+        self.results = results
+        self.failed = failed
 
 
-def get_publisher() -> EventPublisher:
-    """Returns a publisher. All publishers of a process share their connections."""
-    return EventPublisher()
+def all_confirmed(records: Sequence[Record], results: list[Published | QuipuError]) -> list[Published]:
+    failed = [replace(it.message, id=it.id) for it, result in zip(records, results) if isinstance(result, QuipuError)]
+    if failed:
+        raise PublishError(results, failed)
+    return [it for it in results if isinstance(it, Published)]
 
 
-async def publish_event(
-    event_type: str | Enum, tenant_id: object, payload: Any, *, topic: str, **attributes: Unpack[Attributes]
-) -> str:
-    """Publishes a typed event as `publish` does, and returns its id. If cancelled, it may still be stored."""
-    return await asyncio.to_thread(get_publisher().publish, event_type, tenant_id, payload, topic=topic, **attributes)
+class Entry:
+    """A record, and what its attempts have achieved."""
+
+    result: Published | QuipuError
+
+    def __init__(self, record: Record) -> None:
+        self.record = record
+        self.line = pydantic_core.to_json(record.document()) + b"\n"
+        self._may_be_stored = False
+
+    def fail(self, problem: dict[str, Any]) -> QuipuError:
+        error = QuipuError(problem)
+        error.ticket = self.record.ticket
+        self._may_be_stored = self._may_be_stored or error.effect == "unknown"
+        if self._may_be_stored:
+            error.effect = "unknown"
+        self.result = error
+        return error
+
+
+class Publisher:
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+
+    async def send(
+        self, records: Sequence[Record], deadline: Deadline, handled_by: str | None = None
+    ) -> list[Published | QuipuError]:
+        """Returns a result for each record. It can be awaited on either side."""
+        entries = [Entry(it) for it in records]
+        topics: dict[str, list[Entry]] = defaultdict(list)
+        for entry in entries:
+            topics[entry.record.topic].append(entry)
+
+        await on_loop(self._send_topics(list(topics.values()), deadline, handled_by))
+        return [it.result for it in entries]
+
+    async def _send_topics(self, topics: list[list[Entry]], deadline: Deadline, handled_by: str | None) -> None:
+        await asyncio.gather(*(self._send_topic(it, deadline, handled_by) for it in topics))
+
+    async def _send_topic(self, entries: list[Entry], deadline: Deadline, handled_by: str | None) -> None:
+        """Makes one request at a time, which keeps the order."""
+        topic = entries[0].record.topic
+
+        def destination_of(entry: Entry) -> Destination:
+            record = entry.record
+            handled_type = record.headers.get("ce_type") if handled_by else None
+            return Destination(self._nodes, topic, record.is_json, record.ticket is not None, handled_by, handled_type)
+
+        started = time.monotonic()
+        # Delayed events are delivered by their due times, so they need not interrupt the others.
+        ordered = sorted(entries, key=lambda it: it.record.ticket is not None)
+        for destination, run in itertools.groupby(ordered, destination_of):
+            await send_all(destination, deque(run), deadline)
+
+        seconds = time.monotonic() - started
+        stored = sum(isinstance(it.result, Published) for it in entries)
+        _metrics.published(self._nodes.service, topic, seconds, stored=stored, failed=len(entries) - stored)
+
+    async def wait_handled(self, event: Published, queue: str, deadline: Deadline) -> Handling:
+        """The event is stored, so a failure is logged and not raised."""
+        if event.offset is None:
+            return "unknown"
+
+        async def poll() -> Handling:
+            wait = min(POLL_WAIT, deadline.left / 2)
+            path = route(event.topic, "queues", queue, "handling")
+            params = {"partition": event.partition, "offset": event.offset, "wait": duration(wait)}
+            response = await self._nodes.request("GET", path, deadline, params=params, wait=wait, retry=False)
+            handling: Handling = response["handling"]
+            return handling
+
+        try:
+            while (handling := await retrying(f"wait for queue {queue}", deadline, poll)) == "pending":
+                if deadline.left < 3 * FIRST_PAUSE:
+                    break
+                # A node that is stopping responds immediately.
+                await sleep(FIRST_PAUSE)
+        except QuipuError as error:
+            log.warning("cannot check whether queue %s has handled the event: %s", queue, error)
+            return "pending" if error.is_transient else "unknown"
+        return handling
+
+
+async def send_all(destination: Destination, pending: deque[Entry], deadline: Deadline) -> None:
+    """Gives each entry its result."""
+    try:
+        while pending:
+            await retrying(
+                f"publish to {destination.topic}", deadline, lambda: send_some(destination, pending, deadline)
+            )
+    except QuipuError as error:
+        # Each entry knows whether its own attempts may have stored it.
+        problem = error.problem | {"effect": "none"}
+        for entry in pending:
+            entry.fail(problem)
+
+
+async def send_some(destination: Destination, pending: deque[Entry], deadline: Deadline) -> None:
+    """Makes one attempt, and removes the entries that need no further one. Raises a transient error."""
+    if (size := len(pending[0].line)) > BYTES_MAX:
+        detail = f"the event has {size} bytes in a request, and the limit is {BYTES_MAX}: publish a reference to it"
+        pending.popleft().fail({"title": "REQUEST_TOO_LARGE", "status": 413, "detail": detail, "effect": "none"})
+        return
+
+    entries = take_request(pending)
+    results = await _lane.attempt(destination, [it.line for it in entries], deadline)
+
+    again: list[Entry] = []
+    transient = None
+    for entry, result in zip(entries, results, strict=True):
+        if result is None:
+            again.append(entry)
+        elif "error" not in result:
+            entry.result = Published.of(entry.record, result)
+        elif (error := entry.fail(result["error"])).is_transient:
+            again.append(entry)
+            transient = error
+
+    pending.extendleft(reversed(again))
+    if transient:
+        raise transient
+
+
+def take_request(pending: deque[Entry]) -> list[Entry]:
+    entries: list[Entry] = []
+    size = 0
+    while pending and len(entries) < RECORDS_MAX and size + len(pending[0].line) <= BYTES_MAX:
+        size += len(pending[0].line)
+        entries.append(pending.popleft())
+    return entries

@@ -4,38 +4,37 @@ import hashlib
 import math
 import secrets
 import time
-from datetime import datetime, timedelta
+from datetime import datetime
+from typing import NewType
 
-from ._http import in_seconds
+from ._time import Duration, in_seconds, zoned
+
+Ticket = NewType("Ticket", str)
+Ticket.__doc__ = "The text that cancels a delayed event. It is a secret, and can be stored like any string."
 
 MURMUR_SEED = 0x9747B28C
 MURMUR_FACTOR = 0x5BD1E995
 
 
-def new_ticket(
-    topic: str, *, key: str | None = None, after: float | timedelta | None = None, at: datetime | None = None
-) -> str:
-    """Draws the ticket of an event that is not published yet, without contacting the cluster.
-
-    `topic` and `key` must be those of the event. Pass the ticket to `publish`, or to `ticket_headers`.
-    """
-    if after is not None and at is None:
-        due = time.time() + in_seconds(after)
-    elif at is not None and after is None:
-        if at.utcoffset() is None:
-            raise ValueError("`at` has no time zone: use a time such as datetime.now(UTC)")
-        due = at.timestamp()
-    else:
+def new_ticket(topic: str, key: str | None, after: Duration | None, at: datetime | None) -> Ticket:
+    if after is not None and at is not None:
         raise TypeError("pass either `after` or `at`")
-    return ticket_text(topic, key, max(0, math.ceil(1000 * due)), secrets.token_bytes(16))
+    due = time.time() + in_seconds(after, "after") if at is None else zoned(at, "at").timestamp()
+    if math.isinf(due):
+        raise ValueError("after is infinite: pass seconds or a timedelta")
+    return Ticket(ticket_text(topic, key, max(0, math.ceil(1000 * due)), secrets.token_bytes(16)))
+
+
+def check_ticket(ticket: object) -> None:
+    if not isinstance(ticket, str):
+        raise TypeError(f"the ticket is a {type(ticket).__name__}: pass the `ticket` of a published event")
+    if ticket != with_checksum(ticket.rpartition("~")[0]):
+        raise ValueError("the ticket is damaged: pass the complete `ticket` of a published event")
 
 
 def ticket_headers(ticket: str) -> dict[str, str]:
-    """The headers that delay a row of the outbox, so that this ticket cancels it. They do not contain its secret."""
-    body = ticket.rpartition("~")[0]
-    if ticket != with_checksum(body):
-        raise ValueError("the ticket is damaged: pass the complete result of `new_ticket`")
-    _, _, due_ms, secret = body.split("~")
+    """The headers that delay a record, so that this ticket cancels it. They do not contain its secret."""
+    _, due_ms, secret, _ = ticket.rsplit("~", 3)
     return {"quipu-due": due_ms, "quipu-ticket": hashlib.sha256(bytes.fromhex(secret)).hexdigest()}
 
 
@@ -54,7 +53,7 @@ def key_hash(key: str) -> int:
     def multiply(number: int) -> int:
         return (number * MURMUR_FACTOR) & 0xFFFFFFFF
 
-    data = key.encode()
+    data = key.encode(errors="surrogateescape")
     state = MURMUR_SEED ^ len(data)
     for start in range(0, len(data), 4):
         word = int.from_bytes(data[start : start + 4], "little")

@@ -8,24 +8,9 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from datetime import UTC, datetime
-from enum import Enum
 from pathlib import Path
-from typing import Any, Unpack
 
 import pytest
-
-from ._event import Event
-from ._publish import Attributes, new_record
-
-
-def new_event(
-    event_type: str | Enum, payload: Any, tenant_id: object = None, version: int = 1, **attributes: Unpack[Attributes]
-) -> Event:
-    """An event as a handler or an aggregate would receive it. It needs no cluster."""
-    record = new_record(event_type, tenant_id, payload, attributes)
-    record |= {"topic": "test", "partition": 0, "offset": 0, "timestamp": datetime.now(UTC).isoformat()}
-    return Event(record | {"headers": list(record["headers"].items()), "revision": version})
 
 
 @pytest.fixture
