@@ -68,7 +68,7 @@ class Drill(Cluster):
                 self.readers[f"{name}-assign"] = client.consume(self, f"{name}-assign", [TOPIC], **variables)
         for name, options in {"reader": [], "group": ["--group=rust"], "queue": ["--queue=rust"]}.items():
             self.readers[f"quipu-{name}"] = self.start(["quipu", "sub", TOPIC, "--from=start", *options])
-        self.readers |= {f"python-{name}": self.service(name) for name in ("stream", "queue")}
+        self.readers |= {f"python-{name}": self.service(name) for name in ("read", "queue")}
         self.worker = self.service("work")
         self.wait_read(self.publish("first", 1))
         self.quipu("topic", "create", COUNTED, f"--partitions={PARTITIONS}")
@@ -229,7 +229,7 @@ class Drill(Cluster):
 
     def assert_sagas_end(self) -> None:
         until("the sagas", lambda: self.worker.assert_running() or set(self.sagas().values()) == {"COMPLETED"})
-        assert set(self.started) <= set(self.sagas())
+        assert {f"orders/{key}" for key in self.started} <= set(self.sagas())
 
 
 def values_of(reader: Process) -> set[str]:

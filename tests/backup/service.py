@@ -1,53 +1,61 @@
 """The drill's programs on the Python package. The readers print the value of each event."""
 
-import asyncio
 import itertools
 import os
 import sys
 import time
+from typing import Any
 
 import quipu
 
-
-def show(event: quipu.Event) -> None:
-    sys.stdout.write(f"{event.payload}\n")
+bus = quipu.Bus("drill")
 
 
-def stream() -> None:
-    for event in quipu.stream("numbers"):
-        show(event)
+def show(value: bytes) -> None:
+    sys.stdout.write(f"{value.decode()}\n")
+
+
+def read() -> None:
+    for page in bus.read(bytes, topic="numbers", follow=True):
+        for value in page.events:
+            show(value)
 
 
 def queue() -> None:
     # The filter skips the load, with which Python could not keep up.
-    quipu.subscribe("numbers", show, queue="python", order="none", lock=10, types=["Checked"])
-    quipu.run(concurrency=8)
+    checked = bus.queue("python", order="none", lock=10, types={"Checked"})
+    checked.on(topic="numbers")(show)
+    bus.run(concurrency=8)
 
 
-def engine() -> quipu.WorkflowEngine:
-    def ship(context, data) -> None:
+def orders() -> quipu.Flow[Any]:
+    flow = bus.flow("orders", dict)
+
+    @flow.step
+    def reserve(order: dict) -> None:
+        time.sleep(0.2)
+
+    @flow.step
+    def ship(order: dict) -> None:
         # Every second saga is still running at the backup point.
-        if data["number"] % 2 and not os.path.exists("restored"):
+        if order["number"] % 2 and not os.path.exists("restored"):
             raise quipu.Defer(2)
 
-    sagas = quipu.WorkflowEngine()
-    steps = [quipu.WorkflowStep(step_id=it, action=it) for it in ("reserve", "ship")]
-    sagas.register_workflow(quipu.WorkflowDefinition(workflow_id="orders", steps=steps))
-    sagas.register_action("reserve", lambda *_: time.sleep(0.2))
-    sagas.register_action("ship", ship)
-    return sagas
+    return flow
 
 
 def work() -> None:
-    asyncio.run(engine().run())
+    orders()
+    bus.run()
 
 
 def start() -> None:
-    sagas = engine()
+    flow = orders()
+    flow.apply()
     for number in itertools.count():
-        print(asyncio.run(sagas.start_workflow("orders", "north", {"number": number})))
+        print(flow.start({"number": number}, tenant="north"))
         time.sleep(0.3)
 
 
 if __name__ == "__main__":
-    {"stream": stream, "queue": queue, "work": work, "start": start}[sys.argv[1]]()
+    {"read": read, "queue": queue, "work": work, "start": start}[sys.argv[1]]()

@@ -1,97 +1,115 @@
 """Aggregates: appends, snapshots, replays and projections."""
 
-import asyncio
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from typing import ClassVar
 
 import postgresql
+import quipu
 from cluster import Cluster
 from node import ROOT, until
-from quipu import Conflict, EventStore, publish
+from quipu import Bus, Conflict, Message
+
+bus = Bus("scenarios")
+
+
+@quipu.event()
+@dataclass
+class Charged:
+    cents: int
 
 
 @dataclass
 class Account:
+    snapshot_version: ClassVar[int] = 1
+    applied: ClassVar[int] = 0
     total: int = 0
-    applied: int = 0
 
-    def apply(self, event):
-        self.total += event["cents"]
-        self.applied += 1
-
-    def to_snapshot(self):
-        return {"total": self.total}
-
-    @classmethod
-    def from_snapshot(cls, state):
-        return cls(state["total"])
+    def apply(self, event: Charged):
+        self.total += event.cents
+        Account.applied += 1
 
 
-def charge(store, stream, amounts, kind="Charged", **options):
-    return asyncio.run(store.append_events("Account", stream, [(kind, {"cents": it}) for it in amounts], **options))
+def charge(store, stream, amounts, kind="Charged", expected="any", **options):
+    events = [Message({"cents": it}, type=kind, **options) for it in amounts]
+    return store.append(stream, events, expected=expected).ids
 
 
 def test_an_id_is_stored_once_and_the_event_has_all_its_fields(cluster):
     began = datetime.now(UTC).replace(microsecond=0)
     for _ in range(2):
-        charge(EventStore("charges"), "A-1", [120], tenant_id="north", event_id="e-1", metadata={"ward": 3})
+        charge(bus.store("charges"), "A-1", [120], tenant="north", id="e-1", headers={"aggregate": "Account", "ward": "3"})
     (event,) = cluster.documents("stream", "read", "charges", "A-1")
     assert [event[it] for it in ("key", "revision", "value")] == ["A-1", 1, {"cents": 120}]
     assert [event["envelope"][it] for it in ("id", "tenant", "type")] == ["e-1", "north", "Charged"]
-    assert dict(event["headers"]).items() >= {"ce_aggregatetype": "Account", "ward": "3"}.items()
+    assert dict(event["headers"]).items() >= {"aggregate": "Account", "ward": "3"}.items()
     assert began <= datetime.fromisoformat(event["timestamp"]) <= datetime.now(UTC)
 
 
 def test_of_two_racing_writers_one_gets_each_version_while_a_node_is_killed(cluster):
     def write(writer, version):
         try:
-            charge(store, "A-1", [writer], version=version)
+            charge(store, "A-1", [writer], expected=version - 1)
         except Conflict as conflict:
             return conflict.actual
 
-    store, winners = EventStore("races"), []
+    store, winners = bus.store("races"), []
     with ThreadPoolExecutor() as pool:
         for version in range(1, 41):
-            leader = version == 20 and cluster.leader_of("races", store.get_events("A-1")[0].partition)
+            leader = version == 20 and cluster.leader_of("races", store.events("A-1")[0][1].partition)
             results = pool.map(write, (0, 1), (version, version))
             if leader:
                 cluster.kill(leader)
             conflicts = list(results)
             assert conflicts in ([None, version], [version, None])
             winners.append((version, conflicts.index(None)))
-    assert [(it.version, it["cents"]) for it in store.get_events("A-1")] == winners
+    assert [(meta.revision, it["cents"]) for it, meta in store.events("A-1")] == winners
 
 
 def test_a_load_reads_only_what_follows_a_valid_snapshot(cluster):
-    store = EventStore("accounts")
-    for start in range(0, 250, 50):
-        charge(store, "A-1", range(start, start + 50))
-        store.rebuild_aggregate("A-1", Account)
+    def applied_by_load():
+        Account.applied = 0
+        assert store.load("A-1", Account) == (Account(sum(range(250))), 250)
+        return Account.applied
+
+    def wait_snapshot(revision):
+        until("the snapshot", lambda: (it := store.snapshot("A-1")) and it.revision == revision)
+
+    store = bus.store("accounts")
+    for end in range(50, 251, 50):
+        charge(store, "A-1", range(end - 50, end))
+        store.load("A-1", Account)
+        if end % 100 == 0:
+            wait_snapshot(end)
     snapshots = [it["value"] for it in cluster.events("accounts.snapshots")]
     assert [it["revision"] for it in snapshots] == [100, 200]
-    assert store.rebuild_aggregate("A-1", Account) == Account(sum(range(250)), applied=50)
-    for damage in ({"state": "garbage"}, {"tag": "Account.2", "state": {"total": 1}}, {"revision": 300}):
-        publish("accounts.snapshots", snapshots[-1] | damage, key="A-1")
-        assert store.rebuild_aggregate("A-1", Account) == Account(sum(range(250)), applied=250)
+    assert applied_by_load() == 50
+
+    bus.publish(snapshots[-1] | {"tag": "Account.2", "state": {"total": 1}}, topic="accounts.snapshots", key="A-1")
+    assert applied_by_load() == 50
+    for damage in ({"state": "garbage"}, {"revision": 300}):
+        bus.publish(snapshots[-1] | damage, topic="accounts.snapshots", key="A-1")
+        assert applied_by_load() == 250
+        wait_snapshot(250)
 
 
 def test_a_replay_selects_by_tenant_date_and_type_in_the_order_of_each_partition(cluster):
     def charge_all(amounts):
         return {
-            (stream, tenant, kind): charge(store, f"{tenant}-{stream}", amounts, kind, tenant_id=tenant)
+            (stream, tenant, kind): charge(store, f"{tenant}-{stream}", amounts, kind, tenant=tenant)
             for stream in "abcd"
             for tenant in ("north", "south")
             for kind in ("Charged", "Refunded")
         }
 
-    store, seen = EventStore("ledger"), []
+    store = bus.store("ledger")
     charge_all([1])
     since = datetime.now(UTC)
     ids = charge_all([2, 3])
-    asyncio.run(store.replay_events("north", seen.append, from_date=since, event_types=["Charged"]))
-    replayed = [it.event_id for it in sorted(seen, key=lambda it: it.aggregate_id)]
+    seen = [it for page in store.read(Charged, start=since) for it in page.metas if it.tenant == "north"]
+    replayed = [it.id for it in sorted(seen, key=lambda it: it.key)]
     assert replayed == [it for stream in "abcd" for it in ids[stream, "north", "Charged"]]
     positions = [(it.partition, it.offset) for it in sorted(seen, key=lambda it: it.partition)]
     assert positions == sorted(positions) and len(dict(positions)) > 1
@@ -107,7 +125,7 @@ def test_two_projections_apply_each_event_once_and_a_rebuilt_table_is_equal(clus
 
         until(f"the rows {rows}", lambda: table() == list(rows))
 
-    port, store = cluster.reserve_address().split(":")[1], EventStore("patients")
+    port, store = cluster.reserve_address().split(":")[1], bus.store("patients")
     with postgresql.database(cluster, postgresql.programs(), port) as sql:
         projections = [cluster.rust("projection", postgresql.url(port)) for _ in range(2)]
         for patient in ("R-1", "R-2", "R-3"):
@@ -115,7 +133,8 @@ def test_two_projections_apply_each_event_once_and_a_rebuilt_table_is_equal(clus
         wait_table("R-1,first,1", "R-2,first,1", "R-3,first,1")
         for number in range(100):
             for patient in ("R-1", "R-2"):
-                asyncio.run(store.append_event("Patient", patient, "PatientUpdated", {"email": f"e{number}"}, "west"))
+                update = Message({"email": f"e{number}"}, type="PatientUpdated", tenant="west")
+                store.append(patient, [update], expected="any")
             if number % 10 == 0:
                 projections[0].assert_running()
                 projections.pop(0).kill()

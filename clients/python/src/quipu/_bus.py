@@ -1,16 +1,19 @@
 """The entry point of the package."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
 
 from pydantic import BaseModel
 
-from ._envelope import Message, Name, attribute, enveloped
+from . import _outbox
+from ._envelope import Message, Name, Record, attribute, enveloped
 from ._errors import QuipuError
-from ._io import blocking
+from ._io import blocking, blocking_iterator
 from ._nodes import Nodes, route
 from ._publish import Published, Publisher, all_confirmed
+from ._read import E, Page, Reader, Selection, Start
+from ._store import Store
 from ._ticket import check_ticket
 from ._time import TIMEOUT, Deadline, Duration
 
@@ -38,6 +41,7 @@ class AsyncBus:
         after: Duration | None = None,
         at: datetime | None = None,
         handled_by: str | None = None,
+        outbox: object = None,
         timeout: Duration = TIMEOUT,
     ) -> Published:
         """Publishes one event, and returns when a quorum has it on disk. Creates a missing topic.
@@ -60,6 +64,9 @@ class AsyncBus:
             after: Queues deliver the event after this many seconds. The topic must have a queue.
             at: Queues deliver the event at this time, which needs a time zone.
             handled_by: Also waits until this queue has settled the event. See `Published.handling`.
+            outbox: A connection of psycopg, asyncpg, SQLAlchemy or Django, or a session, in an open transaction.
+                The event is inserted into its outbox, and published only if it commits. No node is contacted,
+                and the errors and timeouts are those of the database. An async connection needs `bus.aio`.
             timeout: The seconds for all attempts, pauses and waits.
 
         Raises:
@@ -69,6 +76,9 @@ class AsyncBus:
         """
         deadline = Deadline(timeout)
         queue = None if handled_by is None else attribute("handled_by", handled_by)
+        if queue is not None and outbox is not None:
+            raise ValueError("an event in the outbox cannot be handled before the commit: remove `handled_by`")
+
         message = Message(
             value,
             topic=topic,
@@ -85,7 +95,7 @@ class AsyncBus:
         )
 
         with enveloped([message], self._nodes.service) as records:
-            (result,) = await self._publisher.send(records, deadline, queue)
+            (result,) = await self._send(records, outbox, deadline, queue)
             if isinstance(result, QuipuError):
                 raise result
 
@@ -94,7 +104,7 @@ class AsyncBus:
         return replace(result, handling=await self._publisher.wait_handled(result, queue, deadline))
 
     async def publish_many(
-        self, values: Iterable[object], *, topic: str | None = None, timeout: Duration = TIMEOUT
+        self, values: Iterable[object], *, topic: str | None = None, outbox: object = None, timeout: Duration = TIMEOUT
     ) -> list[Published]:
         """Publishes any number of events in few requests, and returns their results in order.
 
@@ -104,6 +114,7 @@ class AsyncBus:
         Args:
             values: What `publish` accepts, or a `Message` for an event with its own options.
             topic: The topic of all values, except for a `Message` that names its own.
+            outbox: As for `publish`.
             timeout: The seconds for all requests. They start when the events are encoded.
 
         Raises:
@@ -112,7 +123,7 @@ class AsyncBus:
             ValueError: An option is invalid. Nothing is sent.
         """
         with enveloped(as_messages(values, topic), self._nodes.service) as records:
-            results = await self._publisher.send(records, Deadline(timeout))
+            results = await self._send(records, outbox, Deadline(timeout))
         # Outside the block, because the derived ids of the stored events must not be used again.
         return all_confirmed(records, results)
 
@@ -129,6 +140,52 @@ class AsyncBus:
         """
         check_ticket(ticket)
         await self._nodes.request("DELETE", route(ticket, root="delayed"), Deadline(timeout))
+
+    async def read(
+        self,
+        *classes: type[E],
+        topic: str | None = None,
+        after: str | None = None,
+        start: Start = "earliest",
+        until: datetime | None = None,
+        follow: bool = False,
+        timeout: Duration = TIMEOUT,
+    ) -> AsyncGenerator[Page[E], None]:
+        """Yields the events of a topic in pages, without a queue. Leaving the loop or cancelling it has no effect.
+
+        Store a page's `position` in one transaction with the effects of its events, and continue with `after`.
+
+        Args:
+            classes: The declared events to select. One other class, such as `bytes`, gets all events.
+                Without a class, all events are JSON values, or else text, or else bytes.
+            topic: The default is that of the classes. It may have up to 256 partitions, and cannot be an alias.
+            after: The position of an earlier page. Partitions that were added since are read from their start.
+            start: Without `after`: "earliest", "latest", an offset in each partition, or a time with a zone.
+            until: The read ends before the first event of each partition that was stored at or after this time.
+            follow: Whether to wait for new events, for a missing topic and through outages, which are logged.
+                Otherwise the read ends when it has caught up.
+            timeout: The seconds for each page. With `follow`, a timeout is only logged.
+
+        Raises:
+            PositionLost: Events after the position were deleted, or the topic was restored or created again.
+            DecodeError: A selected event does not validate. Its page is not yielded.
+            QuipuError: For example, `DENIED` or `UNKNOWN_TOPIC`.
+        """
+        selection = Selection(classes)
+        name = selection.topic() if topic is None else topic
+        reader = Reader(
+            nodes=self._nodes, topic=name, after=after, start=start, until=until, follow=follow, timeout=timeout
+        )
+        async for page in reader.pages(selection):
+            yield page
+
+    async def _send(
+        self, records: list[Record], outbox: object, deadline: Deadline, handled_by: str | None = None
+    ) -> list[Published | QuipuError]:
+        if outbox is None:
+            return await self._publisher.send(records, deadline, handled_by)
+        await _outbox.insert(outbox, records)
+        return [Published.of(it) for it in records]
 
 
 def as_messages(values: Iterable[object], topic: str | None) -> list[Message]:
@@ -158,3 +215,9 @@ class Bus:
     publish = blocking(AsyncBus.publish)
     publish_many = blocking(AsyncBus.publish_many)
     cancel = blocking(AsyncBus.cancel)
+    read = blocking_iterator(AsyncBus.read)
+
+    def store(self, name: str) -> Store:
+        """Returns the store with this name, without a request. Its first append or queue creates it."""
+        name = attribute("name", name)
+        return Store(self._nodes, name)
