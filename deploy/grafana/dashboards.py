@@ -292,7 +292,7 @@ CONSUMERS = Dashboard(
                   "line means that the group is not catching up.", "s", width=12,
                   runbooks=["ConsumerLagGrowing", "ConsumerStalled"]),
             graph("Lag by service", [Query("sum(consumer_lag_messages) by (service)", "{{service}}")],
-                  "Lag as reported by the consumers of each service.", width=12, runbooks=["ConsumerLagHigh"],
+                  "Lag as reported by the consumers of each service, and by the nodes for each queue.", width=12, runbooks=["ConsumerLagHigh"],
                   thresholds=[(None, GREEN), (1000, RED)], line=True),
         ]),
         Row("Throughput", [
@@ -500,7 +500,7 @@ APPLICATIONS = Dashboard(
             ], "Events whose handler failed.", "percentunit", thresholds=[(None, GREEN), (0.01, RED)], line=True,
                   runbooks=["ProcessingErrorRate"]),
             graph("Lag by service", [Query("sum(consumer_lag_messages) by (service)", "{{service}}")],
-                  "Events that the members of a service have not processed.",
+                  "Events that the members of a service, or the workers of a queue, have not processed.",
                   thresholds=[(None, GREEN), (1000, RED)], line=True, runbooks=["ConsumerLagHigh"]),
             Panel("Processing time", "heatmap", [
                 Query(f"sum by (le) (increase(event_processing_duration_seconds_bucket{{{SERVICE}}}{RATE}))", "{{le}}"),

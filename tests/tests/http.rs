@@ -61,6 +61,8 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
     cases! {
         plain;
         pages_of_the_api_have_each_record_once
+        a_read_waits_and_skips_nothing_of_an_added_partition
+        every_reading_route_can_return_the_exact_bytes
         acks_never_move_a_position_back
         a_group_starts_at_from_in_every_partition
         a_group_with_members_is_refused
@@ -70,6 +72,7 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
         a_bad_request_gets_its_problem_and_stores_nothing
         a_partly_stored_batch_has_a_result_for_each_record
         three_nodes_publish_receive_and_ack
+        a_list_of_records_is_awaited_and_delayed_like_one_event
         only_the_holder_of_a_lock_causes_a_dead_letter
         waiting_callers_block_no_verdict_and_may_leave
         a_store_checks_revisions_and_drops_repeated_requests

@@ -72,9 +72,11 @@ tests:
               description: 'The members of group sms in service sms-service have reported more than 1000 unread records in topic fees for five minutes. The current lag is 1.2k.'
               runbook_url: https://quipu.example/docs/runbooks/ConsumerLagHigh.md
 
-  - name: 'ConsumerLagHigh: members of a service with little lag each'
+  - name: 'ConsumerLagHigh: members of a service with little lag each, and a long queue'
     interval: 1m
     input_series:
+      - series: 'consumer_lag_messages{cluster="a",service="mail",queue="mail",topic="fees",instance="quipu-1"}'
+        values: '5000x20'
       - series: 'consumer_lag_messages{cluster="a",service="sms-service",group="sms",topic="fees",instance="s-1"}'
         values: '500x20'
       - series: 'consumer_lag_messages{cluster="a",service="sms-service",group="sms",topic="fees",instance="s-2"}'

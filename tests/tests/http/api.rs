@@ -3,6 +3,7 @@
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
+use quipu_testkit::until;
 use serde_json::json;
 
 use super::streams::Events;
@@ -51,6 +52,41 @@ pub(super) async fn pages_of_the_api_have_each_record_once(plain: &Plain) -> Res
     ensure!(sorted(numbers) == Vec::from_iter(0..=100));
     let range = plain.at(1).get("/v1/topics/paged/records?partition=1&from=2&until=4").await?;
     ensure!(items(&range.json(200)?["records"]).map(|it| &it["value"]["n"]).eq([7, 10]));
+    Ok(())
+}
+
+pub(super) async fn a_read_waits_and_skips_nothing_of_an_added_partition(
+    plain: &Plain,
+) -> Result<()> {
+    plain.topic("followed", 1, []).await?;
+    let (one, path) = (plain.at(1), "/v1/topics/followed/records");
+    let empty = one.get(&format!("{path}?wait=50ms")).await?.json(200)?;
+    let next = format!("{path}?wait=30s&after={}", bare(&empty["after"]));
+    let (page, _) = tokio::try_join!(one.get(&next), one.post(path, r#"{"value":"new"}"#))?;
+    page.is(200, r#""value":"new""#)?;
+
+    let admin = plain.client.admin();
+    admin.add_partitions("followed", 2).await?;
+    let added = r#"{"value":1,"partition":1}"#;
+    until("the added partition", WAIT, async || one.post(path, added).await?.json(200)).await?;
+    admin.delete_records("followed", 1, Some(1)).await?;
+    one.get(&next).await?.is(410, "OFFSET_OUT_OF_RANGE").map(drop)
+}
+
+pub(super) async fn every_reading_route_can_return_the_exact_bytes(plain: &Plain) -> Result<()> {
+    let (one, value) = (plain.at(1), " {\"n\":\t1.10}\r\n");
+    one.send("PUT", "/v1/topics/exact/queues/exact?create=true&store=true", "").await?.json(201)?;
+    one.post("/v1/topics/exact/events?key=s", value).await?.json(200)?;
+
+    for (method, path, body, list) in [
+        ("GET", "topics/exact/records?", "", "records"),
+        ("GET", "topics/exact/streams/s?", "", "events"),
+        ("POST", "topics/exact/queues/exact/receive?", r#"{"wait":"30s"}"#, "records"),
+        ("POST", "groups/exact-group/receive?topic=exact&", "", "records"),
+    ] {
+        let page = one.send(method, &format!("/v1/{path}exact=true"), body).await?.json(200)?;
+        ensure!(page[list][0]["value"] == value, "{path}: {page}");
+    }
     Ok(())
 }
 

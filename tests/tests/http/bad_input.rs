@@ -24,6 +24,10 @@ POST topics/bad/events | Delay-Ticket: bad~0~1~2~3 | 400 MALFORMED delay-ticket
 POST topics/bad/events?after=1s | | 400 INVALID_DELAY
 POST topics/bad/events?wait=1s | | 400 MALFORMED wait
 POST topics/bad/events?handled_by=q | | 404 UNKNOWN_QUEUE
+POST topics/bad/records?handled_by=q | {"value":1} | 404 UNKNOWN_QUEUE
+POST topics/bad/records | {"value":1}\n{"value":1,"headers":{"quipu-due":9e12}} | 400 INVALID_DELAY
+POST topics/missing/records?create=true | {"value":1,"headers":{"quipu-due":9e12}} | 404 UNKNOWN_TOPIC
+POST topics/missing/records?create=true | {"data":1} | 400 MALFORMED data
 PUT topics/missing/queues/q?create=true | {"lock":"13h"} | 400 INVALID_QUEUE
 PUT topics/bad/queues/q | {"types":["a,b"]} | 400 MALFORMED types
 PUT topics/bad/queues/%00 | | 400 INVALID_QUEUE
@@ -58,6 +62,9 @@ POST topics/bad/records | LINES | 413 REQUEST_TOO_LARGE body 1000
 DELETE topics/bad/records | | 405 MALFORMED method
 GET topics | | 404 MALFORMED path
 GET topics/bad/records?limit=1001 | | 400 MALFORMED limit 1000
+GET topics/bad/records?exact=yes | | 400 MALFORMED exact
+GET topics/bad/records?wait=1s&until=end | | 400 MALFORMED wait
+GET topics/bad/records?after=TOKEN.1_0 | | 503 CONTROLLER_UNAVAILABLE
 GET topics/bad/records?from=yesterday | | 400 MALFORMED from
 GET topics/bad/records?from=2 | | 410 OFFSET_OUT_OF_RANGE
 GET topics/bad/records?partition=1 | | 404 UNKNOWN_PARTITION

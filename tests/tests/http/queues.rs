@@ -2,7 +2,8 @@
 
 use anyhow::{Result, ensure};
 use futures::future::select_all;
-use quipu_client::NewRecord;
+use quipu_client::queue::Ticket;
+use quipu_client::{NewRecord, TimestampMs};
 use quipu_testkit::until;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -80,6 +81,37 @@ pub(super) async fn three_nodes_publish_receive_and_ack(plain: &Plain) -> Result
         one.get(&queue.1).await?.is(404, "UNKNOWN_QUEUE").map(drop)
     })
     .await
+}
+
+pub(super) async fn a_list_of_records_is_awaited_and_delayed_like_one_event(
+    plain: &Plain,
+) -> Result<()> {
+    plain.topic("listed", 1, []).await?;
+    let queue = Queue::new(plain, "listed", "lists", r#"{"max-deliveries":1}"#).await?;
+    let (one, path) =
+        (plain.at(1).with("-H", "Delay-Ticket-Is-New: true"), "/v1/topics/listed/records");
+    let handling = async {
+        let record = queue.receive("30s").await?;
+        ensure!(record["last"] == true, "{record}");
+        queue.settle(json!([verdict(&record, "ack")])).await
+    };
+    let awaited = format!("{path}?handled_by=lists&wait=30s");
+    let (stored, _) = tokio::try_join!(one.post(&awaited, r#"{"value":1}"#), handling)?;
+    stored.is(200, r#""handling":"handled""#)?;
+
+    plain.client.admin().add_partitions("listed", 4).await?;
+    let due = TimestampMs::new(plain.client.now().get() + 3_600_000);
+    let ticket = Ticket::new(&NewRecord::new("listed", "").key("foobar"), due);
+    assert_eq!(ticket.partition(4), 2);
+    let headers = ticket.headers().map(|header| {
+        json!([header.key(), header.value().map(|value| String::from_utf8_lossy(value))])
+    });
+    let line = json!({"key": "foobar", "value": 2, "headers": headers}).to_string();
+    until("the added partition", WAIT, async || {
+        one.post(path, &line).await?.is(200, r#""partition":2"#).map(drop)
+    })
+    .await?;
+    one.send("DELETE", &format!("/v1/delayed/{ticket}"), "").await?.is(204, "").map(drop)
 }
 
 pub(super) async fn only_the_holder_of_a_lock_causes_a_dead_letter(plain: &Plain) -> Result<()> {

@@ -54,12 +54,19 @@ pub(super) async fn a_forged_header_is_never_an_author(plain: &Plain) -> Result<
 pub(super) async fn any_node_stores_the_result_of_a_task_once(plain: &Plain) -> Result<()> {
     let definition = "{flow: trip, steps: [{id: nap, sleep: 1ms}, {id: hotel, action: book}]}";
     plain.at(1).send("PUT", "/v1/flows/trip", definition).await?.json(201)?;
+    let other = definition.replace("book", "guess");
+    let kept = plain.at(3).send("PUT", "/v1/flows/trip?if_missing=true", &other).await?;
+    kept.is(200, r#""version":1"#)?;
+    plain.at(3).get("/v1/node").await?.is(200, r#""is_dev":false"#)?;
     plain.at(2).post("/v1/flows/trip/instances", r#"{"key":"T/1","input":7}"#).await?.json(200)?;
     let poll = r#"{"actions":["book"],"wait":"30s"}"#;
     let task = &plain.at(3).post("/v1/flows/trip/tasks", poll).await?.json(200)?["tasks"][0];
     ensure!(task["input"] == 7, "{task}");
     let status_path = "/v1/flows/trip/instances/T%2F1/status";
     plain.at(2).get(&format!("{status_path}?wait=50ms")).await?.is(200, r#""is_active":true"#)?;
+    let output = "x".repeat(4 << 20);
+    let huge = json!({ "receipt": task["receipt"], "result": "succeeded", "output": output });
+    plain.at(1).post("/v1/flows/trip/results", &huge.to_string()).await?.is(413, "is_final")?;
     for (node, result, status) in [
         (3, "failed", 400),
         (1, "renew", 204),

@@ -101,6 +101,7 @@ async fn acks_locks_and_delays_survive_a_killed_leader_a_restart_and_a_move() ->
     // The sum would be higher if an earlier leader still exported its series.
     exports(&cluster, "quipu_queue_records", &[], 1.0).await?;
     exports(&cluster, "quipu_queue_records", &["state=\"delayed\""], 1.0).await?;
+    exports(&cluster, "consumer_lag_messages", &[], 0.0).await?;
     queues.cancel(&ticket).await?;
     exports(&cluster, "quipu_queue_records", &[], 0.0).await
 }
@@ -155,6 +156,7 @@ async fn small_records_of_many_large_batches_arrive_once_and_in_bounded_memory()
         producer.flush().await?;
     }
     exports(&cluster, "quipu_queue_records", &["state=\"ready\""], 1_000.0).await?;
+    exports(&cluster, "consumer_lag_messages", &[&format!("service=\"{QUEUE}\"")], 1_000.0).await?;
     let mut found = Vec::new();
     while found.len() < 1_000 {
         let records = receiver.receive(1_000, WAIT).await?;

@@ -32,7 +32,7 @@ use quipu_types::TopicName;
 use quipu_types::limits::STREAM_NAME_BYTES_MAX;
 use quipu_workflow::Flow;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::exchange::Exchange;
 use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_DEFAULT, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
@@ -219,7 +219,7 @@ fn remedy_for_large_body(path: &str) -> &'static str {
 }
 
 fn describe_node(call: &Call) -> Response {
-    document(&json!({ "is_dev": call.is_dev }))
+    document(&serde_json::json!({ "is_dev": call.is_dev }))
 }
 
 impl Call {

@@ -35,8 +35,9 @@ groups:
           runbook_url: https://quipu.example/docs/runbooks/ConsumerLagHigh.md
 
       # The same lag as reported by the service. It has the service name and needs no broker metrics.
+      # Queues are left out: their alerts look at the age of records, because a backlog is normal.
       - alert: ConsumerLagHigh
-        expr: sum by (cluster, service, group, topic) (consumer_lag_messages) > 1000
+        expr: sum by (cluster, service, group, topic) (consumer_lag_messages{queue=""}) > 1000
         for: 5m
         labels:
           severity: warning

@@ -35,10 +35,14 @@ spec:
         {{- with .serviceMonitor.relabelings }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with .serviceMonitor.metricRelabelings }}
       metricRelabelings:
+        # The operator's label `service` would hide that of consumer_lag_messages.
+        - sourceLabels: [exported_service]
+          regex: (.+)
+          targetLabel: service
+        {{- with .serviceMonitor.metricRelabelings }}
         {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- end }}
 {{- end }}
 {{- if .prometheusRule.enabled }}
 {{- with $.Files.Get "files/rules.yaml" }}
