@@ -1,11 +1,14 @@
 """Publishes and handles the events of a Quipu cluster, through its HTTP API. Start with `Bus`."""
 
+from ._breaker import CircuitBreaker, CircuitBreakerOpenError
 from ._bus import AsyncBus, Bus
 from ._envelope import Message
 from ._errors import DecodeError, Defer, QuipuError, Reject, Retry
 from ._event import Meta, event
 from ._publish import Published, PublishError
+from ._queue import Queue
 from ._read import Page, PositionLost, StreamDeleted
+from ._running import Running
 from ._snapshot import Snapshot
 from ._store import Appended, AsyncStore, Store
 from ._stream import Conflict
@@ -16,6 +19,8 @@ __all__ = [
     "AsyncBus",
     "AsyncStore",
     "Bus",
+    "CircuitBreaker",
+    "CircuitBreakerOpenError",
     "Conflict",
     "DecodeError",
     "Defer",
@@ -25,9 +30,11 @@ __all__ = [
     "PositionLost",
     "PublishError",
     "Published",
+    "Queue",
     "QuipuError",
     "Reject",
     "Retry",
+    "Running",
     "Snapshot",
     "Store",
     "StreamDeleted",

@@ -1,21 +1,31 @@
 """The entry point of the package."""
 
-from collections.abc import AsyncGenerator, Iterable, Mapping
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from typing import Literal, TypeVar
 
 from pydantic import BaseModel
 
-from . import _outbox
+from . import _metrics, _outbox, _running
 from ._envelope import Message, Name, Record, attribute, enveloped
 from ._errors import QuipuError
+from ._event import Meta
 from ._io import blocking, blocking_iterator
 from ._nodes import Nodes, route
 from ._publish import Published, Publisher, all_confirmed
+from ._queue import Order, Queue, Settings, UnknownTypes
 from ._read import E, Page, Reader, Selection, Start
+from ._registry import Registry
+from ._running import CONCURRENCY, LocalWorker, Running
 from ._store import Store
 from ._ticket import check_ticket
 from ._time import TIMEOUT, Deadline, Duration
+from ._worker import GRACE
+
+M = TypeVar("M", bound=Callable[[Meta], Iterator[object]])
 
 
 class AsyncBus:
@@ -24,6 +34,7 @@ class AsyncBus:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._publisher = Publisher(nodes)
+        self._registry = Registry()
 
     async def publish(
         self,
@@ -187,6 +198,18 @@ class AsyncBus:
         await _outbox.insert(outbox, records)
         return [Published.of(it) for it in records]
 
+    async def run(
+        self, *, concurrency: int = CONCURRENCY, grace: Duration = GRACE, only: set[str] | None = None
+    ) -> None:
+        """As `Bus.run`, with the coroutines on the caller's loop. A cancellation stops it gracefully.
+
+        Unless the application handles SIGTERM, that signal stops all runs, which then raise `SystemExit(0)`.
+        """
+        worker = LocalWorker(self._registry, concurrency, grace, only, is_embedded=False)
+        await _running.run(worker)
+        if worker.is_terminated:
+            raise SystemExit(0)
+
 
 def as_messages(values: Iterable[object], topic: str | None) -> list[Message]:
     if isinstance(values, str | bytes | Mapping | BaseModel):
@@ -211,6 +234,9 @@ class Bus:
         self.name = attribute("name", name)
         self._nodes = Nodes(self.name, url, token)
         self.aio = AsyncBus(self._nodes)
+        self._registry = self.aio._registry
+        self._queues: dict[str, Queue] = {}
+        _metrics.default_service = _metrics.default_service or self.name
 
     publish = blocking(AsyncBus.publish)
     publish_many = blocking(AsyncBus.publish_many)
@@ -220,4 +246,114 @@ class Bus:
     def store(self, name: str) -> Store:
         """Returns the store with this name, without a request. Its first append or queue creates it."""
         name = attribute("name", name)
+        self._registry.stores.add(name)
         return Store(self._nodes, name)
+
+    def queue(
+        self,
+        name: str,
+        *,
+        start: Start | None = None,
+        order: Order | None = None,
+        lock: Duration | None = None,
+        max_deliveries: int | Literal["unlimited"] | None = None,
+        first_pause: Duration | None = None,
+        longest_pause: Duration | None = None,
+        types: set[str] | None = None,
+        dead_letters: str | None = None,
+        unknown_types: UnknownTypes | None = None,
+    ) -> Queue:
+        """Declares a queue, whose workers share its events. It sends no request.
+
+        A worker creates the queue in each topic of its handlers, and also a missing topic. Omitted settings have
+        the server's defaults. An existing queue keeps its settings, and the worker logs those that differ.
+
+        Args:
+            name: Each queue of a topic gets all its events.
+            start: The first event of a new queue: `"earliest"`, `"latest"`, an offset or a time. The default is
+                the earliest, but a worker fails if that is older than a day.
+            order: With `"key"`, the events of one key are handled one at a time, in order.
+            lock: The seconds until the events of a dead worker are delivered again. A handler may take longer.
+            max_deliveries: The number of deliveries after which an event becomes a dead letter.
+            first_pause: The seconds before the first retry.
+            longest_pause: The seconds up to which later pauses grow.
+            types: The only types that the queue delivers.
+            dead_letters: The topic for dead letters.
+            unknown_types: What happens to an event without a handler. By default it is skipped, with one warning
+                per type. But it is retried if this service has published it and this program does not know its
+                type, as in a rolling deployment. It is rejected if it has no type in an envelope, if `types`
+                lists it, or if its publisher waits for this queue.
+
+        Raises:
+            TypeError: A setting has the wrong type.
+            ValueError: A setting is invalid, or the bus already has a queue of this name.
+        """
+        if attribute("name", name) in self._queues:
+            raise ValueError(f"the queue {name!r} is declared twice: declare it once, and import it elsewhere")
+
+        settings = Settings(
+            start=start,
+            order=order,
+            lock=lock,
+            max_deliveries=max_deliveries,
+            first_pause=first_pause,
+            longest_pause=longest_pause,
+            types=types,
+            dead_letters=dead_letters,
+            unknown_types=unknown_types,
+        )
+        self._queues[name] = Queue(name, settings, self._nodes, self._registry, self.aio.publish_many)
+        return self._queues[name]
+
+    def middleware(self, function: M) -> M:
+        """Registers a generator that takes `Meta` and yields once, around each handler and each step of a saga.
+
+        It runs in the handler's thread or task, and the first one registered is the outermost. The handler's
+        exception is raised at `yield`. If the generator suppresses it, the event is acknowledged.
+
+        Raises:
+            TypeError: The function is not such a generator, or is asynchronous.
+        """
+        self._registry.add_middleware(function)
+        return function
+
+    def run(self, *, concurrency: int = CONCURRENCY, grace: Duration = GRACE, only: set[str] | None = None) -> None:
+        """Runs the handlers in this process until SIGTERM or Ctrl-C. It waits out an outage.
+
+        Handlers that hold the GIL, or that need a hard time limit, belong under `quipu-worker`.
+
+        Args:
+            concurrency: The number of handlers that run at a time, up to 1,000.
+            grace: The seconds that running handlers get after a stop. Their events are then deferred.
+            only: The names of the queues and flows to serve. The default is all.
+
+        Raises:
+            QuipuError: A retry cannot help, as for a deleted queue or a missing permission.
+            ValueError: There is no handler, an argument is invalid, or a new queue needs `start`.
+        """
+        worker = LocalWorker(self._registry, concurrency, grace, only, is_embedded=False)
+        with suppress(KeyboardInterrupt):
+            asyncio.run(_running.run(worker))
+
+    def running(
+        self, *, concurrency: int = CONCURRENCY, grace: Duration = GRACE, only: set[str] | None = None
+    ) -> Running:
+        """Runs the handlers during a `with` or an `async with` block. The arguments are those of `run`.
+
+        Under `async with`, coroutines run on the application's loop. Entering waits up to 5 s for the queues, and
+        then continues in the background. No error of the cluster ends the block: it is logged, clears
+        `is_healthy`, and that queue is retried. Leaving stops the handlers gracefully.
+
+        Raises:
+            ValueError: There is no handler, or an argument is invalid.
+        """
+        return Running(LocalWorker(self._registry, concurrency, grace, only, is_embedded=True))
+
+    def lifespan(self, app: object = None) -> Running:
+        """`running` for an ASGI application, as in `FastAPI(lifespan=bus.lifespan)`."""
+        return self.running()
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether handlers run in this process, all their queues respond, and no handler outlasts its timeout."""
+        return _running.is_healthy(self._registry)

@@ -20,6 +20,8 @@ BYTES = "application/octet-stream"
 
 encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 adapters: dict[Any, TypeAdapter[Any]] = {}
+# The names of the types that this program declares or handles.
+known_types: set[str] = set()
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,7 @@ def event(
         if key is not None and key not in fields:
             raise ValueError(f"{cls.__name__} has no field {key!r} for its key: use one of {fields}")
         setattr(cls, "__quipu_event__", EventType(name or cls.__name__, topic, key, version))
+        known_types.add(name or cls.__name__)
         return cls
 
     return declare

@@ -28,7 +28,7 @@ class Job:
     """One call of a handler."""
 
     handler: str  # Its key in `Registry.handlers`.
-    name: str  # Identifies the record or the task, also in the log. Jobs of one name never run concurrently.
+    name: str  # Identifies the record or the task, also in the log.
     data: dict[str, Any]  # The record or the task, as the HTTP API returns it.
     timeout: float
 
@@ -53,7 +53,7 @@ def failure(error: BaseException, kind: Kind = "failed") -> Outcome:
     """An outcome with the type and the message of `error`."""
     try:
         message = str(error)
-    except Exception:
+    except Exception:  # noqa: BLE001
         message = "the exception cannot be converted to text"
     return Outcome(kind, message[:ERROR_LENGTH_MAX].encode(errors="replace").decode(), type(error).__name__)
 
@@ -69,6 +69,7 @@ class Lock:
     is_repeated: bool = False
     is_last: bool = False  # If the lock expires, the record becomes a dead letter.
     outcome: Outcome | None = None  # If the source sets it, the job does not run.
+    run_seconds: float | None = None  # The worker sets it when the handler has ended.
 
 
 class Source(ABC):

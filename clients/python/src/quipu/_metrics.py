@@ -14,6 +14,9 @@ OVERFLOW = "(other)"
 _BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800)
 _BREAKER_STATES = {"closed": 0, "open": 1, "half-open": 2}
 
+# The name of the first bus, for the breakers that name no service.
+default_service: str | None = None
+
 M = TypeVar("M", Counter, Gauge, Histogram)
 
 
