@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from queue import SimpleQueue
 from typing import Any
 
-from . import _trace
+from . import _django, _trace
 from ._breaker import CircuitBreakerOpenError
 from ._errors import Defer, Reject, Retry, log
 from ._ids import handled
@@ -226,10 +226,14 @@ class LocalRunner:
         self._owner.post(resolve)
 
     def _run_in_task(self, execution: _Execution) -> None:
+        async def run() -> Outcome:
+            async with _django.task_connections():
+                return await run_async(self._registry, execution.job)
+
         def report(task: asyncio.Task[Outcome]) -> None:
             self._report(execution, INTERRUPTED if task.cancelled() else task.result())
 
-        execution.spawn(run_async(self._registry, execution.job), self._context.copy(), report)
+        execution.spawn(run(), self._context.copy(), report)
 
     def _run_in_thread(self, execution: _Execution) -> None:
         # The threads of a `ThreadPoolExecutor` are joined at exit, so one that hangs would keep the process alive.
@@ -241,7 +245,8 @@ class LocalRunner:
     def _serve(self) -> None:
         while execution := self._for_threads.get():
             wait = partial(self._wait_on_loop, execution)
-            outcome = self._context.copy().run(run_blocking, self._registry, execution.job, wait)
+            with _django.thread_connections():
+                outcome = self._context.copy().run(run_blocking, self._registry, execution.job, wait)
             self._report(execution, outcome)
 
     def _wait_on_loop(self, execution: _Execution, work: Coroutine[Any, Any, Any]) -> Any:
@@ -249,7 +254,8 @@ class LocalRunner:
 
         async def capture() -> tuple[Any, BaseException | None]:
             try:
-                return await work, None
+                async with _django.task_connections():
+                    return await work, None
             except BaseException as error:  # noqa: BLE001
                 return None, error
 

@@ -19,6 +19,9 @@ CONCURRENCY_MAX = 1000
 # The seconds for which the start of an application waits for its queues.
 DECLARE_WAIT = 5.0
 
+# Set by `quipu-worker`. A local worker in its processes would run handlers without supervision.
+supervised = threading.Event()
+
 
 class LocalWorker:
     """A worker with a `LocalRunner`, which any thread can start and stop."""
@@ -38,6 +41,8 @@ class LocalWorker:
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Starts to work. Coroutines run on `loop`."""
+        if supervised.is_set():
+            raise RuntimeError('quipu-worker runs the handlers itself: move this below `if __name__ == "__main__":`')
         if self in _workers:
             raise RuntimeError("these handlers are already running: call `bus.running()` again for another worker")
 
