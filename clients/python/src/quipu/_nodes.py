@@ -5,7 +5,7 @@ import os
 import random
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cache
+from functools import cache, lru_cache
 from json import dumps
 from pathlib import Path
 from typing import Any, TypeVar
@@ -158,7 +158,7 @@ class Nodes:
         if not retry:
             return await on_loop(attempt())
         # A ticket is a secret, and its parts follow a tilde.
-        return await on_loop(retrying(f"{method} {path.partition('~')[0]}", deadline, attempt))
+        return await on_loop(retrying(f"send {method} {path.partition('~')[0]}", deadline, attempt))
 
     def _failover(self) -> Failover:
         urls = self._url or os.environ.get("QUIPU_URL") or "127.0.0.1:8080"
@@ -196,11 +196,17 @@ async def retrying(what: str, deadline: Deadline, attempt: Callable[[], Awaitabl
             if not error.is_transient or deadline.left < FIRST_PAUSE:
                 raise
 
-            log.warning("cannot %s, retrying: %s", what, error)
+            warn_of_retry(what, str(error), second=int(time.monotonic()))
             await sleep(min(random.uniform(backoff / 2, backoff), deadline.left / 2))
             if deadline.left == 0:
                 raise
         backoff = min(2 * backoff, LONGEST_PAUSE)
+
+
+@lru_cache
+def warn_of_retry(what: str, error: str, second: int) -> None:
+    """Thousands of calls can fail at once. The cache drops the repeats within one second."""
+    log.warning("cannot %s, retrying: %s", what, error)
 
 
 def route(*names: str, root: str = "topics") -> str:
