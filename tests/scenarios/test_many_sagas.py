@@ -1,6 +1,5 @@
 """Ten thousand admissions, with workers in Rust and in Python."""
 
-import asyncio
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +8,7 @@ import duckdb
 import pytest
 from conftest import Site
 from node import ROOT, until
-from quipu import QuipuError, WorkflowEngine
+from quipu import Bus, QuipuError
 
 FLOW = "patient-admission"
 # These are all open before the first worker starts.
@@ -19,12 +18,14 @@ LATE = range(EARLY.stop, EARLY.stop + 500)
 DONE = {"check_beds", "create_admission", "assign_bed", "notify_ward_staff"}
 UNDONE = {"check_beds", "create_admission", "unassign_bed", "cancel_admission", "release_bed_hold"}
 # It shares one action with the workers in Rust, and prints its calls as they do.
-PYTHON_WORKER = f"""import asyncio, quipu
-async def create(context, data):
-    print(f"{{data['patient_id']}} create_admission {{context['effect_key']}}")
-engine = quipu.WorkflowEngine()
-engine.register_action("create_admission", create)
-asyncio.run(engine.run("{FLOW}", concurrency=32))"""
+PYTHON_WORKER = f"""import quipu
+bus = quipu.Bus("ward")
+@bus.flow("{FLOW}").action
+async def create_admission(admission, task):
+    print(f"{{admission['patient_id']}} create_admission {{task.effect_key}}")
+bus.run(concurrency=32)"""
+
+admissions = Bus("clerk").flow(FLOW)
 
 
 @pytest.fixture
@@ -69,12 +70,12 @@ def admit(number):
 
     def start():
         try:
-            return asyncio.run(WorkflowEngine().start_workflow(FLOW, "north", context, key=number))
+            return admissions.start(admission, key=number, tenant="north")
         except QuipuError as error:
             if not error.is_transient:
                 raise
 
-    context = {"patient_id": f"P-{number}", "ward_id": "closed" if is_rejected(number) else "east"}
+    admission = {"patient_id": f"P-{number}", "ward_id": "closed" if is_rejected(number) else "east"}
     return until("a start", start)
 
 
@@ -91,7 +92,7 @@ def start_all(cluster):
 
 def check_instances(cluster, instances, calls):
     def listed(state):
-        return {it["id"] for it in cluster.query("flow", "list", FLOW, f"--state={state}", "--count=20000")}
+        return {it["key"] for it in cluster.query("flow", "list", FLOW, f"--state={state}", "--count=20000")}
 
     rejected = {it for number, it in enumerate(instances) if is_rejected(number)}
     assert len(set(instances)) == LATE.stop
@@ -142,7 +143,7 @@ def test_ten_thousand_instances_end_while_all_nodes_and_workers_are_killed_and_a
     cluster.kill(1)
 
     workers.wait_for_calls(4 * len(instances))
-    until("the last instance", lambda: not WorkflowEngine().list_instances(FLOW, unfinished=True))
+    until("the last instance", lambda: not admissions.where(unfinished=True).count())
 
     assert all(worker.lines() for worker in workers.running)
     check_instances(cluster, instances, workers.calls())

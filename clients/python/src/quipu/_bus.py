@@ -5,14 +5,16 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar, overload
 
 from pydantic import BaseModel
 
 from . import _metrics, _outbox, _running
+from ._definition import Definition, checked_name, span
 from ._envelope import Message, Name, Record, attribute, enveloped
 from ._errors import QuipuError
 from ._event import Meta
+from ._flow import Flow, Input
 from ._io import blocking, blocking_iterator
 from ._nodes import Nodes, route
 from ._publish import Published, Publisher, all_confirmed
@@ -236,6 +238,7 @@ class Bus:
         self.aio = AsyncBus(self._nodes)
         self._registry = self.aio._registry
         self._queues: dict[str, Queue] = {}
+        self._flows: dict[str, Flow[Any]] = {}
         _metrics.default_service = _metrics.default_service or self.name
 
     publish = blocking(AsyncBus.publish)
@@ -304,6 +307,75 @@ class Bus:
         )
         self._queues[name] = Queue(name, settings, self._nodes, self._registry, self.aio.publish_many)
         return self._queues[name]
+
+    @overload
+    def flow(
+        self,
+        name: str,
+        input: type[Input],
+        *,
+        deadline: Duration | None = None,
+        result: str | None = None,
+        compensation: bool = True,
+        title: str | None = None,
+        description: str | None = None,
+    ) -> Flow[Input]: ...
+
+    @overload
+    def flow(
+        self,
+        name: str,
+        input: Any = Any,
+        *,
+        deadline: Duration | None = None,
+        result: str | None = None,
+        compensation: bool = True,
+        title: str | None = None,
+        description: str | None = None,
+    ) -> Flow[Any]: ...
+
+    def flow(
+        self,
+        name: str,
+        input: Any = Any,
+        *,
+        deadline: Duration | None = None,
+        result: str | None = None,
+        compensation: bool = True,
+        title: str | None = None,
+        description: str | None = None,
+    ) -> Flow[Any]:
+        """Declares a saga. It sends no request.
+
+        Args:
+            name: 1 to 64 letters, digits, `-` and `_`.
+            input: The type of its input, which Pydantic validates. The default is any JSON value.
+            deadline: Cancels an instance this many seconds after its start, unless its pivot has succeeded.
+            result: A CEL expression over `input` and `outputs`, such as `outputs.charge`. The default is the input.
+            compensation: With False, nothing is undone.
+            title: Text for people.
+            description: Text for people.
+
+        Raises:
+            ValueError: The name or the deadline is invalid, or the bus already has a flow of this name.
+        """
+        if checked_name("flow", name) in self._flows:
+            raise ValueError(f"the bus already has the flow {name!r}: declare it once, and import it elsewhere")
+
+        fields = {
+            "name": title,
+            "description": description,
+            "compensation": None if compensation else False,
+            "result": result,
+            "deadline": span("deadline", deadline, is_timer=True),
+        }
+        self._flows[name] = Flow(self._nodes, self._registry, Definition(name, fields), input)
+        return self._flows[name]
+
+    @property
+    def flows(self) -> Mapping[str, Flow[Any]]:
+        """The declared flows by name."""
+        return self._flows
 
     def middleware(self, function: M) -> M:
         """Registers a generator that takes `Meta` and yields once, around each handler and each step of a saga.
