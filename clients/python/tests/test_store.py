@@ -13,7 +13,7 @@ from node import WAIT, until
 from pydantic import BaseModel
 from quipu import Conflict, Message, QuipuError
 from quipu._aggregate import snapshot_tag
-from quipu._snapshot import decode, encode
+from quipu._snapshot import decode_state, encode_state
 
 # The revisions that `Balance` and `Fees` have applied.
 applied = []
@@ -205,13 +205,13 @@ class Private(BaseModel):
 
 def test_a_snapshot_is_taken_only_of_a_state_that_json_keeps():
     typed = Typed({date(2026, 1, 2): (Decimal("0.10"),)}, {3})
-    assert decode(encode(typed, Typed), Typed) == typed
+    assert decode_state(encode_state(typed, Typed), Typed) == typed
 
     typed.undeclared = 1
     private = Private()
     private._total = 1
     for state in (typed, private, {7: 105}, {"a": [(1, 2)]}, [[]] * 2, [defaultdict(int)]):
-        pytest.raises(TypeError, encode, state, type(state)).match("JSON would change")
+        pytest.raises(TypeError, encode_state, state, type(state)).match("JSON would change")
 
 
 class Unannotated:

@@ -12,11 +12,11 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from pydantic import PydanticUserError
 
-from . import _snapshot
 from ._errors import DecodeError, log
 from ._event import Meta, adapter, read_meta, read_value
 from ._io import on_loop, spawn
 from ._read import Selection
+from ._snapshot import append_snapshot, decode_state, encode_state, find_snapshot
 from ._stream import Stream
 from ._time import TIMEOUT, Deadline
 
@@ -123,9 +123,9 @@ async def restore(stream: Stream, aggregate: Aggregate, limit: int | None) -> tu
         return None
 
     try:
-        found = await _snapshot.find(replace(stream, deadline=Deadline(snapshot_wait(stream))), aggregate.tag)
+        found = await find_snapshot(replace(stream, deadline=Deadline(snapshot_wait(stream))), aggregate.tag)
         if found and (limit is None or found.revision <= limit):
-            return _snapshot.decode(found.state, aggregate.cls), found.revision
+            return decode_state(found.state, aggregate.cls), found.revision
     except Exception as error:
         log.warning("reading all events of %s, because no snapshot is usable: %s", stream, error)
     return None
@@ -134,14 +134,14 @@ async def restore(stream: Stream, aggregate: Aggregate, limit: int | None) -> tu
 async def take_snapshot(stream: Stream, state: object, cls: Any, tag: str, last: Meta) -> None:
     """Waits briefly, so that a short program saves it too. A slow append continues in the background."""
     try:
-        value = _snapshot.encode(state, cls)
+        value = encode_state(state, cls)
     except Exception as error:
         log.warning("cannot take a snapshot of %s: %s", stream, error)
         return
 
     async def save() -> None:
         try:
-            await _snapshot.save(replace(stream, deadline=Deadline(TIMEOUT)), value, tag, last)
+            await append_snapshot(replace(stream, deadline=Deadline(TIMEOUT)), value, tag, last)
         except Exception as error:
             log.warning("cannot save a snapshot of %s: %s", stream, error)
 

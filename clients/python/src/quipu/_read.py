@@ -141,10 +141,12 @@ class Reader:
             try:
                 return await self._fetch(wait)
             except QuipuError as error:
+                # A token can expire during the wait, after its file has been replaced.
+                may_have_new_token = error.code == "CREDENTIAL_EXPIRED" and not logged
                 if is_missing(error):
                     # All events of the topic will be later than this call.
                     self.start = "earliest" if self.start == "latest" else self.start
-                elif not error.is_transient:
+                elif not (error.is_transient or may_have_new_token):
                     raise
                 if str(error) != logged:
                     log.warning("cannot read %s, retrying: %s", self.topic, error)

@@ -42,7 +42,7 @@ def snapshots_of(stream: Stream) -> Stream:
     return dataclasses.replace(stream, store=f"{stream.store}.snapshots")
 
 
-async def save(stream: Stream, state: Any, tag: str, last: Meta) -> None:
+async def append_snapshot(stream: Stream, state: Any, tag: str, last: Meta) -> None:
     value = {"tag": tag, "revision": last.revision, "event_id": last.id, "state": state}
     target = snapshots_of(stream)
     # A derived id would drop the newer snapshot of a redelivery.
@@ -51,7 +51,7 @@ async def save(stream: Stream, state: Any, tag: str, last: Meta) -> None:
         await target.append(records, "any", RETENTION)
 
 
-async def find(stream: Stream, tag: str | None) -> Snapshot | None:
+async def find_snapshot(stream: Stream, tag: str | None) -> Snapshot | None:
     """The last snapshot with this tag, or with any, if it belongs to the stored events."""
     records, _ = await snapshots_of(stream).read("last")
     found = last_with_tag(records, tag)
@@ -82,14 +82,14 @@ async def event_at(stream: Stream, revision: int) -> Meta | None:
     return read_meta(records[0]) if records else None
 
 
-def encode(state: object, cls: Any) -> Any:
-    """The state as a JSON value. Raises `TypeError` unless `decode` returns the same state."""
+def encode_state(state: object, cls: Any) -> Any:
+    """The state as a JSON value. Raises `TypeError` unless `decode_state` returns the same state."""
     value = adapter(cls).dump_python(state, mode="json", by_alias=True, round_trip=True)
-    check_same(state, decode(value, cls), "state", {})
+    check_same(state, decode_state(value, cls), "state", {})
     return value
 
 
-def decode(value: Any, cls: Any) -> Any:
+def decode_state(value: Any, cls: Any) -> Any:
     return adapter(cls).validate_json(to_json(value))
 
 

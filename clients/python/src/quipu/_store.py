@@ -5,14 +5,14 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, TypeVar
 
-from . import _aggregate, _snapshot
+from . import _aggregate
 from ._envelope import Message, Name, as_name, enveloped
 from ._errors import QuipuError
 from ._event import Meta, declared, read_meta, read_value
 from ._io import blocking, blocking_iterator
 from ._nodes import Nodes
 from ._read import E, Page, Reader, Selection, Start, is_missing
-from ._snapshot import Snapshot
+from ._snapshot import Snapshot, append_snapshot, encode_state, event_at, find_snapshot
 from ._stream import Expected, Stream
 from ._time import TIMEOUT, Deadline, Duration
 
@@ -174,13 +174,13 @@ class AsyncStore:
             QuipuError: The cluster has rejected a request, or is unavailable.
         """
         check_revision(revision, "revision")
-        value = _snapshot.encode(state, Any)
+        value = encode_state(state, Any)
         source = self._stream(stream, timeout)
 
-        last = await _snapshot.event_at(source, revision)
+        last = await event_at(source, revision)
         if last is None or last.revision != revision:
             raise ValueError(f"{source} has no revision {revision}: pass that of the last event in the state")
-        await _snapshot.save(source, value, tag, last)
+        await append_snapshot(source, value, tag, last)
 
     async def snapshot(self, stream: Name, *, tag: str | None = None, timeout: Duration = TIMEOUT) -> Snapshot | None:
         """Returns the last snapshot of a stream, or `None` if it has none that belongs to its events.
@@ -193,7 +193,7 @@ class AsyncStore:
         Raises:
             QuipuError: The cluster has rejected a request, or is unavailable.
         """
-        return await _snapshot.find(self._stream(stream, timeout), tag)
+        return await find_snapshot(self._stream(stream, timeout), tag)
 
     def _stream(self, name: Name, timeout: Duration) -> Stream:
         return Stream(self._nodes, self.name, as_name(name, "stream") or "", Deadline(timeout))
