@@ -58,6 +58,14 @@ def postgres():
 
 
 @pytest.fixture
+def empty_database(postgres, cluster):
+    """The URL of a database that no other test uses."""
+    name = f"db_{os.urandom(8).hex()}"
+    cluster.run(["psql", postgres, f"--command=CREATE DATABASE {name}"])
+    return postgres.removesuffix("postgres") + name
+
+
+@pytest.fixture
 def cluster(shared, monkeypatch):
     cluster, token = shared
     monkeypatch.setenv("QUIPU_URL", ",".join(f"https://{it['http']}" for it in cluster.listeners.values()))

@@ -1,0 +1,140 @@
+"""Renders docs/reference/python.md from the docstrings, which griffe reads."""
+
+from pathlib import Path
+from typing import NamedTuple
+
+import griffe
+
+WIDTH = 100
+INTRODUCTION = """# Python API
+
+This page is generated from the docstrings of the package. [Use Python](../how-to/python.md) is the guide.
+
+A method marked *also async* blocks, and the object's attribute `aio` has it with the same arguments: \
+`await bus.aio.publish(…)`, `async for page in bus.aio.read(…)`. A `Duration` is a number of seconds or a \
+`timedelta`, and a `Name` is a string, an integer or a UUID."""
+
+
+class Entry(NamedTuple):
+    name: str
+    definition: griffe.Object
+    is_member: bool = False
+    has_both_forms: bool = False
+
+
+def entries() -> list[Entry]:
+    """Every public name, with each class followed by its methods and properties."""
+    package = griffe.load("quipu", search_paths=[Path(__file__).parents[1] / "src"], docstring_parser="google")
+    found = []
+    for module in (package, package["testing"]):
+        for name in sorted(module.exports, key=lambda it: (it != "Bus", it.lower())):
+            definition = resolved(module[name])
+            found.append(Entry(f"{module.path}.{name}", definition))
+            if definition.is_class:
+                found += members(definition)
+
+    shown_as_blocking = {it.definition.path for it in found if it.has_both_forms}
+    return [it for it in found if it.has_both_forms or it.definition.path not in shown_as_blocking]
+
+
+def resolved(item):
+    return item.final_target if item.is_alias else item
+
+
+def members(cls):
+    for name, member in cls.all_members.items():
+        member = resolved(member)
+        if name.startswith("_"):
+            continue
+        if member.is_function or "property" in member.labels:
+            yield Entry(f"{cls.name}.{name}", member, is_member=True)
+        elif member.is_attribute and str(member.value).startswith("blocking"):
+            coroutine = resolved(cls.modules_collection[member.value.arguments[0].canonical_path])
+            yield Entry(f"{cls.name}.{name}", coroutine, is_member=True, has_both_forms=True)
+
+
+def page() -> str:
+    found = entries()
+    index = " · ".join(f"[`{it.name}`](#{it.name.lower().replace('.', '')})" for it in found if not it.is_member)
+    paragraphs = [INTRODUCTION, index]
+    for entry in found:
+        paragraphs.append(f"{'###' if entry.is_member else '##'} {entry.name}")
+        paragraphs.append(f"```python\n{declaration(entry)}\n```")
+        if entry.has_both_forms:
+            paragraphs.append("*Also async.*")
+        if docstring := entry.definition.docstring:
+            sections = docstring.parse(warnings=False, returns_multiple_items=False, returns_named_value=False)
+            paragraphs += map(section_text, sections)
+    return "\n\n".join(paragraphs) + "\n"
+
+
+def declaration(entry: Entry) -> str:
+    item = entry.definition
+    if item.is_attribute:
+        return f"{item.name}: {item.annotation}" if item.annotation else f"{item.name} = {item.value}"
+    if item.is_class:
+        return class_declaration(item)
+    if entry.has_both_forms:
+        return signature("def", item).replace("AsyncGenerator", "Generator")
+    keyword = "async def" if "async" in item.labels else "def"
+    return "\n".join(signature(keyword, it) for it in item.overloads or [item])
+
+
+def class_declaration(cls) -> str:
+    """Shows the fields of a dataclass or an enum, or a constructor whose arguments are documented."""
+    head = f"class {cls.name}({', '.join(map(str, cls.bases))})".removesuffix("()")
+    fields = [it for it in cls.members.values() if it.is_attribute and "property" not in it.labels]
+    fields = [it for it in fields if not it.name.startswith("_")]
+
+    if "dataclass" in cls.labels:
+        lines = [f"{it.name}: {it.annotation}" for it in fields]
+    elif "Enum" in head:
+        lines = [it.name for it in fields]
+    elif cls.docstring and "Args:" in cls.docstring.value:
+        lines = signature("def", cls["__init__"]).splitlines()
+    else:
+        lines = []
+    return "\n    ".join([f"{head}:", *lines]) if lines else head
+
+
+def signature(keyword: str, function) -> str:
+    stars = {griffe.ParameterKind.var_positional: "*", griffe.ParameterKind.var_keyword: "**"}
+    parts = []
+    for it in function.parameters:
+        if it.kind is griffe.ParameterKind.keyword_only and not any(part.startswith("*") for part in parts):
+            parts.append("*")
+        if it.kind in stars:
+            parts.append(f"{stars[it.kind]}{it.name}: {it.annotation}")
+        elif it.default is not None:
+            parts.append(f"{it.name}: {it.annotation} = {default(function, it)}")
+        elif it.name not in ("self", "cls"):
+            parts.append(f"{it.name}: {it.annotation}")
+
+    start, end = f"{keyword} {function.name}(", f") -> {function.returns}"
+    line = start + ", ".join(parts) + end
+    return line if len(line) <= WIDTH else "\n".join([start, *(f"    {it}," for it in parts), end])
+
+
+def default(function, parameter):
+    """The value of a constant, because a reader cannot look up its name."""
+    name = str(parameter.default)
+    return function.module[name].value if name.isupper() and name in function.module.members else name
+
+
+def section_text(section) -> str:
+    kind = section.kind.value
+    if kind == "text":
+        return section.value
+    if kind in ("returns", "yields"):
+        return f"**{kind.title()}:** {one_line(' '.join(it.description for it in section.value))}"
+
+    heading = {"parameters": "Argument", "attributes": "Attribute", "raises": "Raises"}[kind]
+    rows = [f"| {heading} | Meaning |", "|---|---|"]
+    for it in section.value:
+        meaning = one_line(it.description).replace("|", r"\|")
+        rows.append(f"| `{it.annotation if kind == 'raises' else it.name}` | {meaning} |")
+    return "\n".join(rows)
+
+
+def one_line(text: str) -> str:
+    return " ".join(text.split())
