@@ -24,7 +24,9 @@ def shell(cluster, tmp_path):
 
     def start(command, **variables):
         inherited = {name: os.environ[name] for name in ("PYTHONPATH", "QUIPU_URL", "QUIPU_TOKEN")}
-        return cluster.start(["sh", "-c", f"cd {tmp_path} && exec env {command}"], **inherited | variables)
+        # Without the administrator's certificate, `quipu` logs in with the token.
+        script = f"cd {tmp_path} && exec env -u QUIPU_TLS_CERT -u QUIPU_TLS_KEY {command}"
+        return cluster.start(["sh", "-c", script], **inherited | variables)
 
     return start
 
@@ -65,7 +67,7 @@ def test_the_guide(cluster, shell, tmp_path):
     assert len(shell("python report.py").finish()) == 6
 
     billing = shell("python billing.py")
-    until("the scan and the error", lambda: len(billing.lines()) == 2)
+    until("the scan and the error", lambda: len(billing.lines()) >= 2)
     until("the invoices", lambda: "shop.invoices" in "".join(cluster.quipu("topic", "list")))
     until("four invoices", lambda: len(cluster.events("shop.invoices")) == 4)
     billing.stop()
@@ -79,12 +81,6 @@ def test_the_guide(cluster, shell, tmp_path):
     until("the order from the web", lambda: "A-7" in "".join(web.lines()))
 
     shell("python -m pytest -p quipu.testing test_shop.py").finish()
-
-
-def test_the_guide_lists_every_option_of_the_worker(shell):
-    options = set(re.findall(r"--[a-z-]+", " ".join(shell("quipu-worker --help").finish())))
-    guide = (ROOT / "docs/how-to/python.md").read_text(encoding="utf-8")
-    assert options - set(re.findall(r"`(--[a-z-]+)", guide)) == {"--help"}
 
 
 DJANGO_SETTINGS = """

@@ -74,13 +74,19 @@ class Fake:
         """
         jobs = self._jobs(event, deliveries)
         with self:
-            return self._verdict([run_blocking(self._bus._registry, it, wait=asyncio.run) for it in jobs])
+            return self._verdict([self._run(it) for it in jobs])
 
     async def deliver_async(self, event: object, *, deliveries: int = 1) -> Verdict:
         """Like `deliver`, for an async test. The handlers run on its event loop."""
         jobs = self._jobs(event, deliveries)
         with self:
             return self._verdict([await run_async(self._bus._registry, it) for it in jobs])
+
+    def _run(self, job: Job) -> Outcome:
+        registry = self._bus._registry
+        if registry.handlers[job.handler].is_async:
+            return asyncio.run(run_async(registry, job))
+        return run_blocking(registry, job)
 
     def _jobs(self, event: object, deliveries: int) -> list[Job]:
         message = event if isinstance(event, Message) else Message(event)
