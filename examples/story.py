@@ -2,6 +2,7 @@
 
 import atexit
 import json
+import os
 import random
 import shutil
 import signal
@@ -18,16 +19,21 @@ WORK = Path(tempfile.mkdtemp(prefix="quipu-example-"))
 WAIT = 90
 # The exit code of `quipu` while the cluster is unavailable, as during an election.
 UNAVAILABLE = 5
+COMMANDS = {"quipu": ["quipu"], "quipu-worker": [sys.executable, "-m", "quipu"]}
 programs = []
+
+os.environ["PYTHONUNBUFFERED"] = "1"
+# It would give all services the same queue.
+os.environ.pop("QUIPU_SERVICE", None)
 
 
 class Program:
-    """A Python file of the scenario, or `quipu`, running in the background."""
+    """A Python file of the scenario, `quipu` or `quipu-worker`, running in the background."""
 
     def __init__(self, name, *arguments):
         self.name = " ".join([name, *map(str, arguments)])
         self.out, self.err = (WORK / f"{len(programs)}.{it}" for it in ("out", "err"))
-        command = [name] if name == "quipu" else [sys.executable, "-u", FOLDER / name]
+        command = COMMANDS.get(name, [sys.executable, FOLDER / name])
         with open(self.out, "w") as out, open(self.err, "w") as err:
             self.process = subprocess.Popen(
                 [*command, *arguments], cwd=WORK, stdin=subprocess.DEVNULL, stdout=out, stderr=err
@@ -107,7 +113,7 @@ def say(text, *lines):
 def begin():
     """Exits with advice unless both `quipu` and the Python package reach a node."""
     try:
-        from quipu import EventStore, QuipuError
+        from quipu import Bus, QuipuError
     except ImportError:
         sys.exit(f"the Python package is missing: run `pip install {FOLDER.parents[1] / 'clients/python'}`")
     if not shutil.which("quipu"):
@@ -116,7 +122,7 @@ def begin():
     if probe.process.wait():
         sys.exit(probe.err.read_text().strip())
     try:
-        EventStore("no-such-store").get_events("none")
+        Bus("story").store("no-such-store").events("none")
     except QuipuError as error:
         sys.exit(f"{error}\nset QUIPU_URL to the console URL that `quipu dev` has printed")
 

@@ -2,8 +2,11 @@
 
 import sys
 
-from quipu import publish
+import quipu
+
+bus = quipu.Bus("complaints")
 
 complaint, text = sys.argv[1:]
+event = {"type": "ComplaintFiled", "id": complaint, "data": {"text": text}}
 # The id also becomes the correlation id of every event that follows from this one.
-publish(topic="complaints.v1", event={"type": "ComplaintFiled", "id": complaint, "data": {"text": text}})
+bus.publish(event, topic="complaints.v1", type="ComplaintFiled", id=complaint)

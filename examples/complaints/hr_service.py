@@ -1,11 +1,14 @@
 """Assigns an investigator to each complaint."""
 
-from quipu import run, subscribe
+import quipu
+
+bus = quipu.Bus("hr")
+commands = bus.queue("hr", start="earliest")
 
 
-@subscribe("hr.v1")
-def assign(command):
-    print(f"investigator assigned to {command.correlation_id}")
+@commands.on(topic="hr.v1", type="AssignInvestigator")
+def assign(meta: quipu.Meta) -> None:
+    print(f"investigator assigned to {meta.correlation_id}")
 
 
-run()
+bus.run(concurrency=1)

@@ -1,16 +1,22 @@
 """Acknowledges each complaint by email."""
 
-from quipu import run, subscribe
+from dataclasses import dataclass
+
+import quipu
+
+bus = quipu.Bus("notify")
+commands = bus.queue("notify", start="earliest")
 
 
-def send(to, subject):
-    print(f"email to {to}: {subject}")
+@quipu.event(topic="notify.v1")
+@dataclass
+class SendAcknowledgment:
+    id: str
 
 
-def on_event(ev):
-    if ev.event_type == "SendAcknowledgment":
-        send("citizen@example.gov", f"Received complaint {ev['id']}")
+@commands.on
+def acknowledge(command: SendAcknowledgment) -> None:
+    print(f"email to citizen@example.gov: Received complaint {command.id}")
 
 
-subscribe(topic="notify.v1", callback=on_event)
-run()
+bus.run(concurrency=1)

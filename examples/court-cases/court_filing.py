@@ -2,7 +2,7 @@
 
 import sys
 
-from quipu import publish
+from quipu.compat import publish
 
 case_id, juvenile_id = sys.argv[1:]
 # A case is filed once, so its number can serve as the id of the event.

@@ -3,61 +3,69 @@
 The third step fails for the ward `closed`. Each step records its effect in the store `admissions`.
 """
 
-import asyncio
 import sys
+import time
+from dataclasses import dataclass
 
-from quipu import EventStore, get_workflow_engine
+from quipu import Bus, Message, Task
 
-admissions = EventStore("admissions")
+
+@dataclass
+class Stay:
+    patient_id: str
+    ward_id: str
+
+
+bus = Bus("ward")
+admission = bus.flow("patient-admission", Stay)
+admissions = bus.store("admissions")
 pause = float(sys.argv[1]) if sys.argv[1:] else 0
 
 
-async def record(context, event_type, data):
-    """A step can run twice. With the effect key as its id, its event is stored once."""
-    patient_id, key = context["patient_id"], context["effect_key"]
-    await admissions.append_event("Admission", patient_id, event_type, data, context.tenant_id, event_id=key)
-    print(f"{patient_id}: {event_type}")
-    await asyncio.sleep(pause)
+def record(stay: Stay, event_type: str, data: dict[str, str]) -> dict[str, str]:
+    """A step can run twice. Its event has the same id in each attempt, so it is stored once."""
+    admissions.append(stay.patient_id, [Message(data, type=event_type)], expected="any")
+    print(f"{stay.patient_id}: {event_type}")
+    time.sleep(pause)
     return data
 
 
-async def check_beds(context, input_data):
-    return await record(context, "BedHeld", {"bed_id": f"{input_data['ward_id']}-1"})
+@admission.action
+def check_beds(stay: Stay) -> dict[str, str]:
+    return record(stay, "BedHeld", {"bed_id": f"{stay.ward_id}-1"})
 
 
-async def create_admission(context, input_data):
-    return await record(context, "AdmissionCreated", {"admission_id": context["effect_key"]})
+@admission.action
+def release_bed_hold(stay: Stay) -> None:
+    record(stay, "BedReleased", {"bed_id": f"{stay.ward_id}-1"})
 
 
-async def assign_bed(context, input_data):
-    if context["ward_id"] == "closed":
+@admission.action
+def create_admission(stay: Stay, task: Task) -> dict[str, str]:
+    return record(stay, "AdmissionCreated", {"admission_id": task.effect_key})
+
+
+@admission.action
+def cancel_admission(stay: Stay, task: Task) -> None:
+    # The step has no output if it did not report a success, but its key is always known.
+    record(stay, "AdmissionCancelled", {"admission_id": task.step_effect_key})
+
+
+@admission.action
+def assign_bed(stay: Stay, task: Task) -> None:
+    if stay.ward_id == "closed":
         raise RuntimeError("the ward is closed")
-    return await record(context, "BedAssigned", {"bed_id": input_data["bed_id"]})
+    record(stay, "BedAssigned", task.outputs["check-bed-availability"])
 
 
-async def notify_ward_staff(context, input_data):
-    await record(context, "WardNotified", {"admission_id": input_data["admission_id"]})
+@admission.action
+def unassign_bed(stay: Stay, task: Task) -> None:
+    record(stay, "BedUnassigned", task.outputs["check-bed-availability"])
 
 
-async def release_bed_hold(context, output_data):
-    await record(context, "BedReleased", output_data)
+@admission.action
+def notify_ward_staff(stay: Stay, task: Task) -> None:
+    record(stay, "WardNotified", task.outputs["create-admission"])
 
 
-async def cancel_admission(context, output_data):
-    # `output_data` is empty if the step did not report a success, but its key is always known.
-    await record(context, "AdmissionCancelled", {"admission_id": context["step_effect_key"]})
-
-
-async def unassign_bed(context, output_data):
-    await record(context, "BedUnassigned", output_data)
-
-
-engine = get_workflow_engine()
-engine.register_action("check_beds", check_beds)
-engine.register_action("create_admission", create_admission)
-engine.register_action("assign_bed", assign_bed)
-engine.register_action("notify_ward_staff", notify_ward_staff)
-engine.register_compensation("release_bed_hold", release_bed_hold)
-engine.register_compensation("cancel_admission", cancel_admission)
-engine.register_compensation("unassign_bed", unassign_bed)
-asyncio.run(engine.run("patient-admission"))
+bus.run()

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 
-from quipu import Conflict, Event, EventStore
+from quipu import Conflict
+from quipu.compat import Event, EventStore
 
 
 class EventType(Enum):
@@ -19,8 +20,6 @@ class PatientAggregate:
     name: str = ""
     email: str = ""
     version: int = 0
-    # The Rust example has the same tag and fields, so each uses the other's snapshots.
-    snapshot_tag = "Patient.1"
 
     def apply(self, event: Event):
         if event.event_type == EventType.PATIENT_CREATED:
@@ -57,7 +56,7 @@ async def main(tenant_id, patient_id, email):
         patient = event_store.rebuild_aggregate(patient_id, PatientAggregate)
 
     await event_store.save_snapshot(
-        aggregate_type=PatientAggregate.snapshot_tag,
+        aggregate_type="Patient",
         aggregate_id=patient_id,
         state=patient.to_snapshot(),
         version=patient.version,

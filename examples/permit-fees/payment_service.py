@@ -1,11 +1,8 @@
-"""Charges the current fee."""
+"""Charges the current fee: quipu-worker payment_service.py"""
 
-from quipu import run, subscribe
+from quipu.compat import subscribe
 
 
-@subscribe("FeeUpdated", order="key")
+@subscribe("FeeUpdated")
 def on_fee_updated(event):
     print(f"Charging ${event['amount']} from now on.")  # Returning acknowledges the event.
-
-
-run()

@@ -6,10 +6,10 @@ from itertools import groupby
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
-from story import Program, begin, check, expect, quipu, say, wait_handled
+from story import FOLDER, Program, begin, check, expect, quipu, say, wait_handled
 
 begin()
-services = {name: Program(f"{name}.py") for name in ("payment_service", "sms_worker")}
+services = {name: Program("quipu-worker", FOLDER / f"{name}.py") for name in ("payment_service", "sms_worker")}
 
 
 def fees(program):
@@ -20,7 +20,7 @@ def fees(program):
 def update_fee(amount):
     Program("update_fee.py", str(amount)).finish()
     for name in services:
-        wait_handled("FeeUpdated", name)
+        wait_handled("FeeUpdated", f"permit-fees.{name}")
     return [line for it in services.values() for line in it.lines()[-1:]]
 
 

@@ -1,12 +1,9 @@
-"""Texts the carriers when the fee changes."""
+"""Texts the carriers when the fee changes: quipu-worker sms_worker.py"""
 
-from quipu import ack, run, subscribe
+from quipu.compat import ack, subscribe
 
 
-@subscribe("FeeUpdated", order="key")
+@subscribe("FeeUpdated")
 def on_fee_updated(event):
     print(f"Permit fee is now ${event.payload['amount']}.")
     ack(event)
-
-
-run()

@@ -3,6 +3,6 @@
 import sys
 from datetime import UTC, datetime
 
-from quipu import publish
+from quipu.compat import publish
 
-publish(topic="FeeUpdated", payload={"amount": int(sys.argv[1]), "effective": datetime.now(UTC)}, key="truck-permit")
+publish(topic="FeeUpdated", payload={"amount": int(sys.argv[1]), "effective": datetime.now(UTC)})

@@ -3,7 +3,9 @@
 import sys
 from datetime import UTC, datetime
 
-from quipu import publish
+import quipu
+
+bus = quipu.Bus("policies")
 
 policy, title = sys.argv[1:]
-publish("policy.updated", {"id": policy, "title": title, "updatedAt": datetime.now(UTC)}, key=policy)
+bus.publish({"id": policy, "title": title, "updatedAt": datetime.now(UTC)}, topic="policy.updated", key=policy)

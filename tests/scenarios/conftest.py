@@ -5,7 +5,7 @@ import os
 import ssl
 import sys
 
-import httpx
+import httpx2
 import pytest
 from node import QUIPU, WAIT, Process, until
 from scene import WebCluster
@@ -40,10 +40,10 @@ class Site(WebCluster):
         """The output of a command that prints one JSON document per line."""
         return [json.loads(it) for it in self.quipu(*arguments, "-o", "json")]
 
-    def http(self, method: str, path: str, role: str | None = "admin", **options) -> httpx.Response:
+    def http(self, method: str, path: str, role: str | None = "admin", **options) -> httpx2.Response:
         headers = {"authorization": f"Bearer {self.tokens[role]}"} if role else {}
         tls = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])
-        return httpx.request(method, self.urls[1] + path, headers=headers, verify=tls, timeout=WAIT, **options)
+        return httpx2.request(method, self.urls[1] + path, headers=headers, verify=tls, timeout=WAIT, **options)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,14 +1,16 @@
 """How events get in and out: curl, the outbox, large files, dead letters and sinks."""
 
-import asyncio
 import json
+import threading
 
 import duckdb
 import postgresql
 import pytest
 from node import until
-from quipu import EventConsumer, QuipuError, get_dlq_handler, publish
+from quipu import Bus, Meta, QuipuError, Reject
 from targets import OpenSearch, receiver
+
+bus = Bus("scenarios")
 
 
 def publish_numbers(cluster, topic, numbers):
@@ -47,30 +49,43 @@ def test_curl_alone_publishes_streams_and_acknowledges(cluster):
 
 
 def test_an_operator_sees_a_stuck_event_with_its_holder_and_deliveries(cluster):
-    publish("inspections", {"permit": 1})
-    cluster.quipu("queue", "create", "inspectors", "--topic=inspections", "--order=key")
-    handler = "lambda it: 1 / 0 if it.deliveries == 1 else print('stuck') or time.sleep(600)"
-    program = f"import quipu, time; quipu.subscribe('inspections', {handler}, queue='inspectors'); quipu.run()"
-    until("the second delivery", cluster.python("-c", program, QUIPU_SERVICE="inspection").lines)
-    (oldest,) = cluster.query("queue", "describe", "inspectors")["partitions"][0]["oldest"]
+    inspection = Bus("inspection")
+    stuck = threading.Event()
+    released = threading.Event()
+
+    @inspection.queue("inspectors", order="key").on(topic="inspections")
+    def inspect(meta: Meta):
+        if meta.deliveries == 1:
+            raise RuntimeError("the first delivery fails")
+        stuck.set()
+        released.wait()
+
+    bus.publish({"permit": 1}, topic="inspections")
+    with inspection.running():
+        until("the second delivery", stuck.is_set)
+        (oldest,) = cluster.query("queue", "describe", "inspectors")["partitions"][0]["oldest"]
+        released.set()
     assert (oldest["offset"], oldest["state"], oldest["deliveries"]) == (0, "locked", 2)
     assert oldest["holder"] == "inspection (127.0.0.1)"
 
 
 def test_a_dead_letter_has_the_event_the_error_the_retry_count_and_the_metadata(cluster):
-    async def handler(event):
-        get_dlq_handler().send_to_dlq(event, ValueError("no date"), retry_count=2, metadata={"service": "prm"})
-        await consumer.stop()
+    prm = Bus("prm")
+    handled = threading.Event()
 
-    event_id = publish("referrals", {"patient": "P-1"}, event_type="Referred", tenant_id="north").event_id
-    consumer = EventConsumer("prm", ["referrals"])
-    consumer.register_handler("Referred", handler)
-    asyncio.run(asyncio.wait_for(consumer.start(), 120))
+    @prm.queue("prm").on(topic="referrals")
+    def refer(referral: dict):
+        handled.set()
+        raise Reject(metadata={"service": "prm"}) from ValueError("no date")
+
+    event_id = bus.publish({"patient": "P-1"}, topic="referrals", type="Referred", tenant="north").id
+    with prm.running():
+        until("the delivery", handled.is_set)
     (letter,) = cluster.events("referrals.dlq")
     assert letter["value"] == {"patient": "P-1"}
     assert [letter["envelope"][it] for it in ("id", "type", "tenant")] == [event_id, "Referred", "north"]
     fields = {name.removeprefix("quipu-dlq-"): value for name, value in letter["headers"]}
-    expected = {"error": "no date", "error-type": "ValueError", "meta-retry_count": "2", "meta-service": "prm"}
+    expected = {"error": "no date", "error-type": "ValueError", "attempts": "1", "meta-service": "prm"}
     assert fields.items() >= (expected | {"topic": "referrals", "offset": "0", "group": "prm"}).items()
     assert fields["failed-at"]
 
@@ -80,7 +95,7 @@ def test_a_file_above_one_megabyte_is_rejected_and_is_sent_by_reference(cluster)
     for name in ("intact.pdf", "replaced.pdf"):
         (cluster.home / name).write_text(scan)
         cluster.rust("scans", name).finish()
-    assert pytest.raises(QuipuError, publish, topic, scan).value.problem["status"] == 413
+    assert pytest.raises(QuipuError, bus.publish, scan, topic=topic).value.status == 413
     assert [len(json.dumps(it["value"])) + len(json.dumps(it["headers"])) < 1000 for it in cluster.events(topic)] == [
         True
     ] * 2
@@ -154,7 +169,7 @@ def test_opensearch_has_each_event_once_per_id(cluster):
     cluster.create_topic("visits", 3)
     publish_numbers(cluster, "visits", range(300))
     for _ in range(2):
-        publish("visits", {"n": 300}, event_type="CaseFiled", event_id="repeated", key=300)
+        bus.publish({"n": 300}, topic="visits", type="CaseFiled", id="repeated", key="300")
     sink = cluster.sink("search", "visits", {"elasticsearch": {"url": search.url}})
     cluster.wait_committed("sink.search", 302, sink)
     search.call("POST", "visits/_refresh")

@@ -6,7 +6,9 @@ from datetime import datetime
 from urllib.request import urlopen
 
 from node import ROOT, until
-from quipu import WorkflowEngine, publish
+from quipu import Bus
+
+bus = Bus("scenarios")
 
 FILES = {
     "rules": ("ComplaintFiled", "SendAcknowledgment", "AssignInvestigator"),
@@ -31,7 +33,7 @@ def wait_logged(process, text):
 
 def test_each_file_turns_its_own_trigger_into_its_commands(cluster):
     for trigger, *_ in FILES.values():
-        publish("agency.v1", event={"type": trigger, "id": f"id-{trigger}"})
+        bus.publish({"type": trigger, "id": f"id-{trigger}"}, topic="agency.v1", type=trigger, id=f"id-{trigger}")
     for name, (trigger, *commands) in FILES.items():
         rules = start_rules(cluster, ROOT / f"examples/complaints/{name}.yml", "agency.v1", "--from=start")
         cluster.wait_committed(name, len(FILES), rules)
@@ -51,10 +53,10 @@ def test_two_topics_start_one_flow_and_an_edit_acts_within_a_second_but_not_on_r
 
     def instances(published):
         cluster.wait_committed("inquiries", published, rules)
-        found = [engine.get_instance(it["id"]) for it in engine.list_instances("inquiry")]
+        found = [cluster.query("flow", "get", it["id"]) for it in cluster.query("flow", "list", "inquiry")]
         return {it["input"]["amount"]: it for it in found}
 
-    file, engine = cluster.home / "inquiries.yml", WorkflowEngine()
+    file = cluster.home / "inquiries.yml"
     define("closed")
     write_rules(1000)
     for topic, kind, amount in [
@@ -62,14 +64,14 @@ def test_two_topics_start_one_flow_and_an_edit_acts_within_a_second_but_not_on_r
         ("claims", "ClaimFiled", 900),
         ("tips", "TipReceived", 5000),
     ]:
-        publish(topic, {"amount": amount}, event_type=kind)
+        bus.publish({"amount": amount}, topic=topic, type=kind)
     rules = start_rules(cluster, file, "claims,tips", "--from=start")
     assert instances(3).keys() == {1200, 5000}
 
     define("closed", "reviewed")
     write_rules(500)
     time.sleep(1)
-    publish("claims", {"amount": 800}, event_type="ClaimFiled")
+    bus.publish({"amount": 800}, topic="claims", type="ClaimFiled")
     for instance in instances(4).values():
         cluster.quipu("flow", "signal", instance["id"], "closed")
     states = {amount: (it["version"], it["state"]) for amount, it in instances(4).items()}
@@ -85,7 +87,7 @@ def test_an_invalid_edit_and_a_denied_target_show_in_the_metrics_and_the_audit_l
         until(line, lambda: line in urlopen(f"http://{address}/metrics").read().decode())
 
     def passed(number):
-        publish("tolls", {"n": number}, event_type="Passed", key="car")
+        bus.publish({"n": number}, topic="tolls", type="Passed", key="car")
 
     passed(0)
     cluster.quipu("topic", "create", "secret")
@@ -124,7 +126,8 @@ def test_equal_ids_of_another_type_topic_or_key_all_fire(cluster):
     distinct = [("north", "Filed", "a"), ("north", "Closed", "a"), ("south", "Filed", "a"), ("north", "Filed", "b")]
     triggers = [*distinct, distinct[0], ("public", "Filed", "a")]
     for number, (region, kind, key) in enumerate(triggers):
-        publish(f"moorings.{region}", event={"type": kind, "id": "P-1", "data": {"n": number}}, key=key)
+        event = {"type": kind, "id": "P-1", "data": {"n": number}}
+        bus.publish(event, topic=f"moorings.{region}", type=kind, id="P-1", key=key)
 
     rules = start_rules(cluster, file, "moorings.*", "--from=start")
     cluster.wait_committed("moorings", len(triggers), rules)
@@ -137,7 +140,7 @@ def test_a_redrive_into_a_store_emits_nothing_twice(cluster):
     then = ["GrantPaid", {"flow": "grant", "key": "event.key"}]
     file.write_text(json.dumps([{"when": "Granted", "if": "has(event.author)", "then": then}]))
     cluster.quipu("topic", "create", "stipends", "-c", "streams=on")
-    publish("stipends", {"amount": 5}, event_type="Granted", key="G-1")
+    bus.publish({"amount": 5}, topic="stipends", type="Granted", key="G-1")
     rules = start_rules(cluster, file, "stipends", "--from=start")
     cluster.wait_committed("stipends", 1, rules)
 
@@ -145,7 +148,7 @@ def test_a_redrive_into_a_store_emits_nothing_twice(cluster):
     cluster.quipu("flow", "apply", "-", stdin=json.dumps(definition))
     cluster.quipu("dlq", "redrive", "stipends.dlq")
     cluster.wait_committed("stipends", 2, rules)
-    assert WorkflowEngine().get_instance("grant/G-1")["input"] == {"amount": 5}
+    assert cluster.query("flow", "get", "grant/G-1")["input"] == {"amount": 5}
     assert len(cluster.events("GrantPaid")) == 1
     assert len(cluster.events("stipends.dlq")) == 1
 
