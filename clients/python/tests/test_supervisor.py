@@ -26,18 +26,18 @@ class Jobs:
         self.topic = topic
         self.address = cluster.reserve_address()
 
-    def start(self, *options, timeout=300, **settings):
+    def start(self, *options, processes=1, timeout=300, **settings):
         host, port = self.address.split(":")
         self.file("tmp").mkdir()
         self.process = self.cluster.python(
-            *("-m", "quipu", APPS / "jobs.py", "--processes=1", f"--host={host}", f"--port={port}", *options),
+            *("-m", "quipu", APPS / "jobs.py", f"--processes={processes}", f"--host={host}", f"--port={port}", *options),
             TOPIC=self.topic,
             TIMEOUT=str(timeout),
             SETTINGS=json.dumps(settings),
             TMPDIR=str(self.file("tmp")),
         )
         self.pid = self.process.child.pid
-        self.wait_logged("serving /ready")
+        self.wait_logged(" is ready", processes)
         self.wait_ready(200)
 
     def send(self, key, *actions, type="thread"):
@@ -57,8 +57,8 @@ class Jobs:
         until(f"{count} times {what}", lambda: len(self.said(what)) >= count or self.process.assert_running())
         return self.said(what)
 
-    def wait_logged(self, text):
-        until(text, lambda: text in self.process.read("err") or self.process.assert_running())
+    def wait_logged(self, text, count=1):
+        until(text, lambda: self.process.read("err").count(text) >= count or self.process.assert_running())
 
     def wait_ready(self, status):
         until(f"the status {status}", lambda: self.process.assert_running() or self.get("/ready")[0] == status)
@@ -108,7 +108,7 @@ def receive(api, topic):
 
 
 def test_a_timeout_cancels_a_coroutine_and_keeps_its_child(jobs):
-    jobs.start(timeout=0.5, max_deliveries=2)
+    jobs.start(timeout=1, max_deliveries=2)
     jobs.send("slow", type="coroutine")
 
     first, second = jobs.wait_said("cancelled", 2)
@@ -117,7 +117,7 @@ def test_a_timeout_cancels_a_coroutine_and_keeps_its_child(jobs):
 
 
 def test_a_timeout_kills_a_thread_and_its_subprocess_and_defers_its_neighbour(jobs):
-    jobs.start("--processes=2", "--concurrency=2", timeout=0.5)
+    jobs.start("--concurrency=2", processes=2, timeout=0.5)
     jobs.send("a", "wait")
     jobs.send("b", "wait")
     neighbours = {it["pid"]: it["key"] for it in jobs.wait_said("start", 2)}
@@ -134,7 +134,7 @@ def test_a_timeout_kills_a_thread_and_its_subprocess_and_defers_its_neighbour(jo
 
 
 def test_a_stop_ends_and_defers_the_handlers_that_exceed_the_grace(jobs, api, topic):
-    jobs.start("--processes=2", "--grace=0", lock=600)
+    jobs.start("--grace=0", processes=2, lock=600)
     jobs.send("polite", type="coroutine")
     jobs.send("blocking", "block", type="coroutine")
     started = jobs.wait_said("start", 2)
@@ -322,7 +322,7 @@ MISTAKES = [
 def test_a_mistake_ends_the_command_without_a_node(tmp_path, source, arguments, code, message):
     (tmp_path / "shop.py").write_text(source)
     command = [sys.executable, "-m", "quipu", *arguments.split()]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=WAIT)
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=WAIT)
 
     assert message in result.stderr
     assert result.returncode == code

@@ -62,5 +62,5 @@ def clean_up(close: Callable[[], None]) -> None:
     """A failure must not change the outcome of a handler."""
     try:
         close()
-    except Exception:
+    except Exception:  # noqa: BLE001
         log.exception("cannot close Django's database connections")

@@ -2,8 +2,9 @@
 
 import os
 
-import quipu
 from django.db import connection, models
+
+import quipu
 
 bus = quipu.Bus("clinic")
 visits = bus.queue("visits")

@@ -11,19 +11,20 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-import quipu
 from prometheus_client import Counter
 
+import quipu
+
 TOPIC = os.environ["TOPIC"]
-TIMEOUT = float(os.environ.get("TIMEOUT", 300))
+TIMEOUT = float(os.environ["TIMEOUT"])
 
 bus = quipu.Bus("jobs")
-queue = bus.queue("jobs", order="key", first_pause=0.01, **json.loads(os.environ.get("SETTINGS", "{}")))
+queue = bus.queue("jobs", order="key", first_pause=0.01, **json.loads(os.environ["SETTINGS"]))
 calls = Counter("jobs_calls", "A metric of the application")
 
 # A test changes this file to change the children that start later.
 if (patch := Path(f"{TOPIC}.patch")).exists():
-    exec(patch.read_text())
+    exec(patch.read_text())  # noqa: S102
 
 
 def say(what, meta, **more):

@@ -4,8 +4,9 @@ import asyncio
 import os
 from pathlib import Path
 
-import quipu
 from fastapi import FastAPI
+
+import quipu
 
 TOPIC = os.environ["TOPIC"]
 

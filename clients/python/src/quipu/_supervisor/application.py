@@ -88,6 +88,5 @@ def configure_logging(level: str) -> None:
     log.disabled = False  # By default, `dictConfig` disables the loggers that exist.
     if not log.hasHandlers():
         logging.basicConfig(format=LOG_FORMAT, level="INFO" if level == "debug" else level.upper())
-        logging.getLogger("httpx2").setLevel(logging.WARNING)  # It would log every poll.
     if log.level == logging.NOTSET:
         log.setLevel(level.upper())

@@ -15,15 +15,16 @@ class Ready(NamedTuple):
 
 
 class Start(NamedTuple):
+    number: int  # Identifies the job in later messages.
     job: Job
 
 
 class End(NamedTuple):
-    name: str
+    number: int
 
 
 class Ended(NamedTuple):
-    name: str
+    number: int
     outcome: Outcome
 
 

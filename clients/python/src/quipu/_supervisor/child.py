@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
@@ -39,6 +39,7 @@ class Recipe:
 
 @dataclass
 class Call:
+    job: Job
     outcome: asyncio.Future[Outcome]
     started: float
 
@@ -50,9 +51,9 @@ class Child:
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._started = 0
-        self._kill_timers: dict[str, asyncio.TimerHandle] = {}
+        self._kill_timers: dict[int, asyncio.TimerHandle] = {}
         self._is_doomed = False  # The supervisor has decided that it exits.
-        self.calls: dict[str, Call] = {}
+        self.calls: dict[int, Call] = {}
         self.finished = 0
         self.is_ready = False
         self.has_crashed = False
@@ -71,7 +72,7 @@ class Child:
         arguments = [recipe.target, seat, recipe.concurrency, recipe.log_level, *descriptors]
         command = [sys.executable, "-P", "-m", f"{__package__}.child_main", *map(str, arguments)]
         try:
-            process = subprocess.Popen(
+            process = subprocess.Popen(  # noqa: ASYNC220  # It waits only for the exec, as asyncio does.
                 command,
                 stdin=subprocess.DEVNULL,
                 cwd=recipe.folder,
@@ -96,9 +97,9 @@ class Child:
         return slots if limit is None else min(slots, limit - self._started)
 
     def start(self, job: Job) -> asyncio.Future[Outcome]:
-        assert self.free and job.name not in self.calls
-        call = self.calls[job.name] = Call(self._loop.create_future(), time.monotonic())
-        self._channel.send(Start(job))
+        assert self.free
+        call = self.calls[self._started] = Call(job, self._loop.create_future(), time.monotonic())
+        self._channel.send(Start(self._started, job))
 
         self._started += 1
         if self._started == self._recipe.max_tasks:
@@ -107,10 +108,11 @@ class Child:
         return call.outcome
 
     def end(self, job: Job) -> None:
-        if job.name in self.calls and job.name not in self._kill_timers:
-            self._channel.send(End(job.name))
-            reason = f"the handler of {job.name} has not ended"
-            self._kill_timers[job.name] = self._loop.call_later(KILL_WAIT, self._kill, reason)
+        for number, call in self.calls.items():
+            if call.job is job and number not in self._kill_timers:
+                self._channel.send(End(number))
+                reason = f"the handler of {job.name} has not ended"
+                self._kill_timers[number] = self._loop.call_later(KILL_WAIT, self._kill, reason)
 
     def retire(self) -> None:
         """Lets the child exit after its last job."""
@@ -137,9 +139,10 @@ class Child:
             await asyncio.wait_for(reader, DRAIN_WAIT)
 
         if self.has_crashed:
-            log.error("%s %s while it ran %s", self, describe_exit(code), ", ".join(self.calls) or "no handler")
-        for name, outcome in {name: self._outcome_of_exit(name, code) for name in self.calls}.items():
-            self._resolve(name, outcome)
+            log.error("%s %s while it ran %s", self, describe_exit(code), self._names(self.calls))
+        outcomes = {number: self._outcome_of_exit(number, code) for number in self.calls}
+        for number, outcome in outcomes.items():
+            self._resolve(number, outcome)
         return code
 
     def _exit_code(self) -> asyncio.Future[int]:
@@ -160,26 +163,26 @@ class Child:
                 case Ready() as ready:
                     self.is_ready = True
                     on_ready(ready)
-                case Ended(name, outcome):
+                case Ended(number, outcome):
                     self.finished += 1
-                    self._resolve(name, outcome)
+                    self._resolve(number, outcome)
                 case _:
                     return
 
-    def _outcome_of_exit(self, name: str, code: int) -> Outcome:
-        if not self.has_crashed or name in self._kill_timers:
+    def _outcome_of_exit(self, number: int, code: int) -> Outcome:
+        if not self.has_crashed or number in self._kill_timers:
             return Outcome("interrupted", "the handler's process was killed", "ProcessKilled")
         # Any of several handlers may be the cause. Once their locks have expired, the queue delivers each alone.
         kind: Kind = "failed" if len(self.calls) == 1 else "abandoned"
         return Outcome(kind, f"the handler's process {describe_exit(code)}", "ProcessDied")
 
-    def _resolve(self, name: str, outcome: Outcome) -> None:
-        call = self.calls.pop(name)
-        log.debug("%s: %s after %.3f s in %s", name, outcome.kind, time.monotonic() - call.started, self)
+    def _resolve(self, number: int, outcome: Outcome) -> None:
+        call = self.calls.pop(number)
+        log.debug("%s: %s after %.3f s in %s", call.job.name, outcome.kind, time.monotonic() - call.started, self)
         if not call.outcome.cancelled():
             call.outcome.set_result(outcome)
 
-        if timer := self._kill_timers.pop(name, None):
+        if timer := self._kill_timers.pop(number, None):
             timer.cancel()
         if self.retired.is_set():
             self.retire()
@@ -191,12 +194,15 @@ class Child:
         for timer in self._kill_timers.values():
             timer.cancel()
         if neighbours := self.calls.keys() - self._kill_timers.keys():
-            log.warning("the kill also interrupts %s; --concurrency 1 prevents that", ", ".join(neighbours))
+            log.warning("the kill also interrupts %s; --concurrency 1 prevents that", self._names(neighbours))
 
         self._is_doomed = True
         self.retired.set()
         self._process.send_signal(signal.SIGUSR1)
         self._loop.call_later(STACKS_WAIT, self._process.kill)
+
+    def _names(self, numbers: Iterable[int]) -> str:
+        return ", ".join(self.calls[number].job.name for number in numbers) or "no handler"
 
 
 def kill_group(leader: int) -> None:

@@ -73,21 +73,21 @@ async def run(registry: Registry, concurrency: int, connection: socket.socket) -
 
 async def serve(registry: Registry, runner: LocalRunner, connection: socket.socket) -> None:
     channel = await Channel.open(connection)
-    jobs: dict[str, Job] = {}
+    jobs: dict[int, Job] = {}
 
-    def report(name: str, outcome: asyncio.Future[Outcome]) -> None:
-        del jobs[name]
-        channel.send(Ended(name, outcome.result()))
+    def report(number: int, outcome: asyncio.Future[Outcome]) -> None:
+        del jobs[number]
+        channel.send(Ended(number, outcome.result()))
 
     channel.send(Ready(frozenset(registry.handlers)))
     while True:
         match await channel.receive():
-            case Start(job):
-                jobs[job.name] = job
-                runner.start(job).add_done_callback(partial(report, job.name))
-            case End(name):
-                if name in jobs:
-                    runner.end(jobs[name])
+            case Start(number, job):
+                jobs[number] = job
+                runner.start(job).add_done_callback(partial(report, number))
+            case End(number):
+                if number in jobs:
+                    runner.end(jobs[number])
             case _:
                 return channel.close()
 

@@ -117,7 +117,7 @@ async def supervise(sources: Sequence[Source], pool: Pool, options: Options, sig
         tasks.create_task(pool.run())
         try:
             await worker.run()
-        except Exception:
+        except Exception:  # noqa: BLE001
             return 1  # The worker has logged it.
         finally:
             pool.stop()
