@@ -1,142 +1,209 @@
+"""Publishing to a cluster."""
+
 import asyncio
-import multiprocessing
-import ssl
-from datetime import date, timedelta
-from enum import Enum
-from itertools import islice
+import pickle
+import random
+import threading
+from dataclasses import dataclass
+from datetime import date
+from typing import Any
 from uuid import UUID
 
-import httpx
 import pytest
-from quipu import BatchError, BatchEventPublisher, EventConsumer, QuipuError, publish, publish_event, stream
-from quipu._http import Nodes, nodes, route
-
-EventType = Enum("EventType", {"PAID": "Fee paid, 100%"})
-
-
-def test_events_keep_their_attributes_across_event_loops_and_forks(topic):
-    payload = {"day": date(2026, 1, 2), "id": UUID(int=0), "text": "a\u2028b"}
-
-    def send():
-        return asyncio.run(publish_event(EventType.PAID, "süd", payload, topic=topic, source_user_id=7))
-
-    def child():
-        assert nodes() is not parent
-        send()
-
-    first, parent, forked = send(), nodes(), multiprocessing.get_context("fork").Process(target=child)
-    forked.start()
-    forked.join()
-    assert forked.exitcode == 0
-    last, events = send(), list(islice(stream(topic), 3))
-    assert [it.event_id for it in events[::2]] == [first, last]
-    for it in events:
-        assert (it.event_type, it.tenant_id, it.key, it.source_user_id) == ("Fee paid, 100%", "süd", "süd", "7")
-        assert it.payload == {"day": "2026-01-02", "id": str(UUID(int=0)), "text": "a\u2028b"}
+import quipu
+from quipu import Message, PublishError, QuipuError
+from quipu._errors import unreachable
+from quipu._event import read_meta, read_value
+from quipu._http import Node
+from quipu._ids import Cause, handled, reply_id
+from quipu._nodes import route
 
 
-def test_a_retry_after_a_lost_response_keeps_the_id(topic, lose_response):
+@quipu.event(key="permit", version=2)
+@dataclass
+class FeePaid:
+    permit: UUID
+    day: date
+
+
+FEE = FeePaid(UUID(int=7), date(2026, 1, 2))
+
+
+@pytest.fixture
+def stored(api, topic):
+    return lambda: api("GET", route(topic, "records"), params={"exact": True, "limit": 1000})["records"]
+
+
+@pytest.fixture
+def store(api, topic):
+    api("PUT", route(topic, "queues", "idle"), params={"create": True, "store": True})
+    return topic
+
+
+@pytest.fixture
+def requests(monkeypatch):
+    """The requests of all attempts."""
+    send = Node.send
+    seen = []
+
+    async def note(node, request, wire):
+        seen.append(request)
+        return await send(node, request, wire)
+
+    monkeypatch.setattr(Node, "send", note)
+    return seen
+
+
+@pytest.mark.quick
+def test_any_bytes_and_json_values_return_unchanged(bus, topic, stored):
+    blobs = [b"", b"null", b' {\n\t"a": 1.0 } ', b'{"hex":"ff"}', b"\0\0\0\0\7{}", bytes(range(256)), bytes(800_000)]
+    blobs += [random.Random(size).randbytes(size) for size in range(50)]
+    cloud_event = {"specversion": "1.0", "id": "1", "type": "Other", "source": "a", "data": 1}
+    values = [*blobs, None, "", "1", "a\u2028b", 2**70, {"hex": "ff"}, cloud_event]
+
+    bus.publish_many(values, topic=topic)
+    assert [read_value(it, Any) for it in stored()] == values
+
+
+def test_envelopes_are_those_of_the_rust_sdk(cluster, bus, topic, stored):
+    """The command `quipu` reads and writes envelopes with the SDK's code."""
+    published = bus.publish(FEE, topic=topic, tenant="süd", user=7, headers={"raw": "\udcff"})
+    (printed,) = cluster.events(topic)
+    assert printed["envelope"] == {
+        "id": published.id,
+        "type": "FeePaid",
+        "version": 2,
+        "source": "test",
+        "time": printed["timestamp"],
+        "content_type": "application/json",
+        "schema": None,
+        "correlation_id": published.id,
+        "causation_id": None,
+        "tenant": "süd",
+        "user": "7",
+    }
+
+    cluster.quipu("pub", topic, stored()[0]["value"], "--type=FeePaid", f"--key={FEE.permit}")
+    assert [read_value(it, FeePaid) for it in stored()] == [FEE, FEE]
+    ours, theirs = map(read_meta, stored())
+    assert (ours.type, ours.key, UUID(ours.id).version) == (theirs.type, theirs.key, UUID(theirs.id).version)
+    assert theirs.headers.keys() <= ours.headers.keys()
+    assert ours.headers["raw"] == "\udcff"
+
+
+def test_a_retry_keeps_the_id(cluster, bus, topic, lose_response):
     lose_response()
-    event_id = publish(topic, {}).event_id
-    assert [it.event_id for it in islice(stream(topic), 2)] == [event_id] * 2
+    published = bus.publish(FEE, topic=topic)
+    assert [it["envelope"]["id"] for it in cluster.events(topic)] == [published.id] * 2
 
 
-def test_a_failed_wait_neither_raises_nor_stores_the_event_again(cluster, topic, monkeypatch):
-    def fail(request):
-        if request.method == "GET":
-            raise failures.pop() if failures else httpx.ReadError("lost")
-
-    cluster.quipu("topic", "create", topic)
-    nodes().send("PUT", route(topic, "queues", "idle"))
-    failures = [QuipuError({"status": 403, "detail": "denied"}), httpx.ReadError("lost")]
-    monkeypatch.setitem(nodes().client.event_hooks, "request", [fail])
-    assert publish(topic, {}, handled_by="idle", wait=timedelta(minutes=2)).handling == "unknown"
-    assert publish(topic, {}, handled_by="idle", wait=0.3).handling == "pending"
-    assert len(cluster.events(topic)) == 2
+def test_a_retry_stores_nothing_twice_in_a_store(cluster, bus, store, lose_response):
+    lose_response()
+    results = bus.publish_many([FEE, FEE, {}], topic=store)
+    assert all(it.is_duplicate for it in results)
+    assert len(cluster.events(store)) == 3
 
 
-def test_permanent_errors_are_raised_without_a_retry(cluster, topic, monkeypatch, caplog):
-    publish(topic, {})
+def test_a_handler_derives_ids_and_reuses_none_of_a_partly_stored_list(bus, topic):
+    token = handled.set(Cause.of("mail", quipu.Meta(id="E-1", topic="orders", type="Placed")))
+    try:
+        partial = pytest.raises(PublishError, bus.publish_many, [1, Message(2, topic="not a name")], topic=topic)
+        ids = [partial.value.results[0].id, bus.publish(3, topic=topic).id]
+    finally:
+        handled.reset(token)
+    assert ids == [reply_id(it, ["mail", "orders", "", "Placed", "", "E-1", topic, "", ""]) for it in (0, 1)]
+
+
+def test_each_event_of_a_long_list_is_stored_in_order_or_reported(cluster, bus, topic):
+    bad = ["x" * (5 << 20), "x" * (2 << 20), Message(0, topic="not a name")]
+    good = [[it] for it in range(2100)] + [["x" * 900_000]] * 5
+
+    error = pytest.raises(PublishError, bus.publish_many, iter(bad + good), topic=topic, timeout=120).value
+    assert [it.status for it in error.results[:3]] == [413, 413, 400]
+    assert [it.offset for it in error.results[3:]] == list(range(len(good)))
+    assert [it["value"] for it in cluster.events(topic)] == good
+    assert len({it.id for it in pickle.loads(pickle.dumps(error)).failed}) == 3
+    assert bus.publish_many([]) == []
+
+
+def test_concurrent_calls_share_requests_and_keep_their_own_results(cluster, bus, topic, requests):
+    values = [[it] for it in range(2000)]
+    too_large = "x" * (2 << 20)
+
+    async def publish_all():
+        calls = [bus.aio.publish(it, topic=topic, timeout=120) for it in [*values[:500], too_large, *values[500:]]]
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    results = asyncio.run(publish_all())
+    assert results.pop(500).status == 413
+    by_offset = {it["offset"]: it["value"] for it in cluster.events(topic)}
+    assert [by_offset[it.offset] for it in results] == values
+    assert len(requests) < len(values) / 2
+
+
+def test_handled_by_waits_for_the_queue(bus, api, topic):
+    queue = route(topic, "queues", "mail")
+    api("PUT", queue, params={"create": True})
+
+    def settle(verdict):
+        (record,) = api("POST", f"{queue}/receive", json={"wait": "30s"}, wait=30)["records"]
+        api("POST", f"{queue}/settle", json=[{"receipt": record["receipt"], "verdict": verdict}])
+
+    pytest.raises(QuipuError, bus.publish, {}, topic=topic, handled_by="misspelt").match("UNKNOWN_QUEUE")
+    for offset, (verdict, handling) in enumerate([("ack", "handled"), ("reject", "not_handled")]):
+        worker = threading.Thread(target=settle, args=[verdict])
+        worker.start()
+        published = bus.publish({}, topic=topic, handled_by="mail")
+        worker.join()
+        assert (published.offset, published.handling) == (offset, handling)
+
+
+def test_a_failed_wait_neither_raises_nor_stores_the_event_again(cluster, bus, api, topic, monkeypatch):
+    api("PUT", route(topic, "queues", "idle"), params={"create": True})
+    failures = [QuipuError({"status": 403, "detail": "denied"}), unreachable("lost", is_sent=True)]
+    send = Node.send
+
+    async def fail_to_wait(node, request, wire):
+        if request.method == "GET" and failures:
+            raise failures.pop()
+        return await send(node, request, wire)
+
+    monkeypatch.setattr(Node, "send", fail_to_wait)
+    assert bus.publish({}, topic=topic, handled_by="idle").handling == "unknown"
+    assert len(cluster.events(topic)) == 1
+    assert bus.publish({}, topic=topic, handled_by="idle", timeout=3).handling == "pending"
+
+
+def test_permanent_errors_are_raised_without_a_retry(cluster, bus, topic, monkeypatch, caplog):
+    bus.publish({}, topic=topic)
     caplog.clear()
-    consumer = EventConsumer("denied", [topic])
-    consumer.register_handler("*", print)
     for variable, value, message in [
-        ("QUIPU_TOKEN", cluster.token("limited", "describe:*"), "DENIED"),
+        ("QUIPU_TOKEN", cluster.token("no-publisher", "describe:*"), "DENIED"),
         ("QUIPU_TOKEN", "wrong", "UNAUTHENTICATED"),
         ("QUIPU_TLS_CA", "", "CERTIFICATE_VERIFY_FAILED.*: QUIPU_TLS_CA must be"),
     ]:
         monkeypatch.setenv(variable, value)
-        for call in (lambda: publish(topic, {}), lambda: next(stream(topic)), lambda: asyncio.run(consumer.start())):
-            pytest.raises(QuipuError, call).match(message)
+        pytest.raises(QuipuError, bus.publish, {}, topic=topic).match(message)
     assert "retrying" not in caplog.text
 
 
-def test_a_node_with_an_untrusted_certificate_is_skipped():
-    def respond(request):
-        if request.url.port not in untrusted:
-            return httpx.Response(200, json=request.url.port)
-        failure = httpx.ConnectError("untrusted")
-        failure.__context__ = ssl.SSLCertVerificationError()
-        raise failure
-
-    untrusted, pair = {1}, Nodes("127.0.0.1:1,127.0.0.1:2", None)
-    pair.client = httpx.Client(transport=httpx.MockTransport(respond))
-    assert pair.send("GET", "/") == 2
-    untrusted.add(2)
-    assert not pytest.raises(QuipuError, pair.send, "GET", "/").value.is_transient
-
-
-def test_after_a_timeout_only_the_other_nodes_get_time_for_a_slow_commit():
-    def respond(request):
-        waits.append(request.extensions["timeout"]["read"])
-        if request.url.port == 1:
-            raise httpx.ReadTimeout("silent")
-        return httpx.Response(503)
-
-    waits, pair = [], Nodes("127.0.0.1:1,127.0.0.1:2", None)
-    pair.client = httpx.Client(transport=httpx.MockTransport(respond))
-    for _ in range(3):
-        pytest.raises(QuipuError, pair.send, "POST", "/")
-    assert waits == [12, 27, 12]
+FORKS = """
+import asyncio, atexit, gc, os, sys, quipu
+bus = quipu.Bus("forks")
+atexit.register(bus.publish, ["exit"], topic=sys.argv[1])
+bus.publish(["before"], topic=sys.argv[1])
+if os.fork() == 0:
+    asyncio.run(bus.aio.publish(["child"], topic=sys.argv[1]))
+    gc.collect()
+    sys.exit()
+assert os.wait()[1] == 0
+bus.publish(["after"], topic=sys.argv[1])
+"""
 
 
-def test_a_quick_retry_ends_the_longer_waits():
-    def respond(request):
-        waits.append(request.extensions["timeout"]["read"])
-        if request.url.port == 1:
-            raise httpx.ReadTimeout("silent")
-        return httpx.Response(204)
-
-    waits, pair = [], Nodes("127.0.0.1:1,127.0.0.1:2", None)
-    pair.client = httpx.Client(transport=httpx.MockTransport(respond))
-    pytest.raises(QuipuError, pair.send, "POST", "/")
-    for method in ("GET", "POST", "POST"):
-        pair.send(method, "/")
-    assert waits == [12, 27, 27, 12]
-
-
-def test_only_remote_nodes_are_reached_through_a_proxy(monkeypatch):
-    # httpx rejects this scheme when it reads the variable.
-    monkeypatch.setenv("http_proxy", "unknown://proxy")
-    monkeypatch.setenv("no_proxy", "")
-    Nodes("127.0.0.1:8080,localhost:8080,[::1]:8080", None)
-    pytest.raises(ValueError, Nodes, "quipu-1:8080", None).match("proxy")
-
-
-def test_each_event_of_a_batch_is_stored_or_reported(cluster, topic, caplog):
-    async def main():
-        publisher = BatchEventPublisher(batch_size=5000, flush_interval=0.01, topic=topic)
-        payloads = ["x" * (5 << 20), "x" * (2 << 20), *range(1100)]
-        ids = [await publisher.add_event("Paid", "north", it) for it in payloads]
-        ids.insert(2, await publisher.add_event("Paid", "north", 0, topic="not a name"))
-        await publisher.start_auto_flush()
-        while "INVALID_TOPIC_NAME" not in caplog.text:
-            await asyncio.sleep(0.05)
-        with pytest.raises(BatchError) as raised:
-            await publisher.stop()
-        assert [it["event_id"] for it, _ in raised.value.failed] == ids[:3]
-        assert [it["envelope"]["id"] for it in cluster.events(topic)] == ids[3:]
-        assert await BatchEventPublisher().add_event(**raised.value.failed[2][0]) == ids[2]
-        assert "1 event(s) were never sent" in caplog.text
-
-    asyncio.run(asyncio.wait_for(main(), 120))
+def test_a_fork_and_the_exit_are_silent_and_break_no_connection(cluster, bus, topic):
+    bus.publish(["first"], topic=topic)
+    program = cluster.python("-Walways::ResourceWarning", "-c", FORKS, topic)
+    program.finish()
+    assert program.read("err") == ""
+    assert [it["value"][0] for it in cluster.events(topic)] == ["first", "before", "child", "exit", "after", "exit"]
