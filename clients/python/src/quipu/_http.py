@@ -126,7 +126,7 @@ class Node:
             detail = f"{self.url}: {failure.certificate_error}: {advice}"
             return UntrustedError({"status": 400, "detail": detail, "effect": "none"})
 
-        cause = failure.os_error if isinstance(failure, aiohttp.ClientConnectorError) else failure
+        cause = failure.__cause__ if isinstance(failure, aiohttp.ClientConnectorError) else failure
         return unreachable(f"{self.url}: {cause}: the node is down, or QUIPU_URL is wrong", is_sent=wire.is_sent)
 
 
