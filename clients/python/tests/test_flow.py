@@ -9,6 +9,7 @@ from decimal import Decimal
 
 import pytest
 from node import WAIT, until
+
 from quipu import Bus, DecodeError, Defer, Meta, QuipuError, Reject, Task
 
 QUICK = (0.01, 0.01)
@@ -113,6 +114,7 @@ def test_mistakes_are_rejected_before_any_request():
         (DecodeError, "amount", lambda: flow.signal("a", paid, {})),
         (ValueError, "empty", lambda: flow.start(PAYMENT, key="")),
         (ValueError, "empty", lambda: flow.cancel("a", id="")),
+        (TypeError, "None", lambda: flow.start(None)),
         (TypeError, "None", lambda: flow.cancel(None)),
         (ValueError, "filter", lambda: flow.where().terminate()),
         (ValueError, "empty", lambda: flow.where(prefix="")),

@@ -9,6 +9,7 @@ from typing import get_args
 
 import pytest
 from node import WAIT, until
+
 from quipu import CircuitBreakerOpenError, Defer, QuipuError, Reject, Retry
 from quipu._flow_source import report_of
 from quipu._job import Kind, Outcome
@@ -183,29 +184,30 @@ def test_the_success_of_a_thread_counts_after_its_timeout(bus):
     assert slow.undone == []
 
 
-@pytest.mark.parametrize("kind", ["coroutine", "thread"])
-def test_a_step_that_a_stop_interrupts_is_undone_and_again_after_a_late_success(bus, kind):
-    slow = SlowStep(bus, f"stop-{kind}", is_async=kind == "coroutine")
+def test_a_coroutine_that_a_stop_cancels_is_undone(bus):
+    slow = SlowStep(bus, "stop", is_async=True)
     with bus.running(grace=0):
         key = slow.start()
 
     with bus.running():
         assert slow.flow.wait(key, timeout=WAIT) == "COMPENSATED"
-        assert slow.undone == [None]
-        if kind == "thread":
-            slow.may_end.set()
-            until("the second compensation", lambda: slow.undone == [None, "bed 7"])
+    assert slow.undone == [None]
 
 
-def test_a_step_keeps_its_lock_for_longer_than_the_lock_time(cluster, bus):
-    slow = SlowStep(bus, "renewal")
+def test_a_thread_that_outlasts_its_worker_is_undone_when_its_lock_expires_and_again_when_it_succeeds(cluster, bus):
+    slow = SlowStep(bus, "late")
     slow.flow.apply()
-    cluster.quipu("queue", "alter", "flow.renewal.hold", "-c", "lock=5s")
-    with bus.running():
+    cluster.quipu("queue", "set", "flow.late.hold", "--lock=4s")
+    with bus.running(grace=0):
         key = slow.start()
-        pytest.raises(TimeoutError, slow.flow.wait, key, timeout=7)
+        # Until the stop, the lock is renewed.
+        pytest.raises(TimeoutError, slow.flow.wait, key, timeout=5)
+    assert slow.flow.state(key) == "RUNNING"
+
+    with bus.running():
+        assert slow.flow.wait(key, timeout=WAIT) == "COMPENSATED"
         slow.may_end.set()
-        assert slow.flow.wait(key, timeout=WAIT) == "COMPLETED"
+        until("the second compensation", lambda: slow.undone == [None, "bed 7"])
 
 
 SHOP = """

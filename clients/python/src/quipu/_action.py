@@ -29,7 +29,10 @@ class Action:
 
         hints = annotations(function)
         parameters = inspect.signature(function).parameters.values()
-        required = [it for it in parameters if it.default is it.empty]
+        # A default for the task must not replace the real effect key.
+        required = [
+            it for it in parameters if it.default is it.empty or it.name == "task" or hints.get(it.name) is Task
+        ]
         types = [hints.get(it.name) for it in required]
         is_positional = all(it.kind <= it.POSITIONAL_OR_KEYWORD for it in required)
         if not is_positional or not types or types[0] is Task or types[1:] not in ([], [None], [Task]):
@@ -83,7 +86,7 @@ class Attempt:
             output = to_json(None if self._task.is_undo else result)
             if len(output) > OUTPUT_BYTES_MAX:
                 raise ValueError("it exceeds 64 KiB: store it elsewhere and pass a reference")
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001  # A serializer of the application can raise anything.
             log.error("cannot store the output of step %s of %s: %s", self._task.step, self._task.instance, error)
             return unstorable(error)
         return Outcome("done", output=output.decode())

@@ -65,6 +65,7 @@ class Flow(Generic[Input]):
     @overload
     def step(
         self,
+        /,
         *,
         id: str | None = None,
         action: str | None = None,

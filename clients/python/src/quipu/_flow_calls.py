@@ -67,6 +67,9 @@ class AsyncFlow(Generic[Input]):
             QuipuError: `INSTANCE_EXISTS` if the key has another input or tenant. `UNKNOWN_FLOW` if no definition
                 was applied. If its `effect` is unknown, repeat the call with the same key.
         """
+        if input is None:
+            raise TypeError("the input is None, which the cluster would store as {}: pass {}, or another value")
+
         deadline = Deadline(timeout)
         if tenant is None and (cause := handled.get()):
             tenant = cause.tenant

@@ -83,6 +83,11 @@ class FlowSource(Source):
         if lock.run_seconds is not None and outcome.kind != "deferred":
             _metrics.handled(self._service, self._name, self._name, lock.run_seconds, has_failed=outcome.kind != "done")
 
+        if outcome.kind == "interrupted" and outcome.pause:
+            # Its thread runs until the process exits. A report could start the compensation before the effect.
+            log.warning("%s still runs, so its lock is left to expire", lock.job.name)
+            return
+
         try:
             await self._report(lock, report_of(outcome), RESULT_TIMEOUT)
         except QuipuError as error:

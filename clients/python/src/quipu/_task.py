@@ -17,7 +17,7 @@ from ._time import Duration
 
 T = TypeVar("T")
 Input = TypeVar("Input")
-Output = TypeVar("Output", covariant=True)
+Output_co = TypeVar("Output_co", covariant=True)
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 
@@ -25,21 +25,23 @@ Q = ParamSpec("Q")
 Register = Callable[[Callable[..., object], str | None], str]
 
 
-class Step(Generic[Input, P, Output]):
+class Step(Generic[Input, P, Output_co]):
     """A function that `Flow.step` has decorated. Calling it calls only the function, as a unit test does.
 
     Attributes:
         id: The id of the step in the definition.
     """
 
-    def __init__(self, function: Callable[Concatenate[Input, P], Output], fields: Fields, register: Register) -> None:
+    def __init__(
+        self, function: Callable[Concatenate[Input, P], Output_co], fields: Fields, register: Register
+    ) -> None:
         functools.update_wrapper(self, function, updated=())
         self.id: str = fields["id"]
         self._function = function
         self._fields = fields
         self._register = register
 
-    def __call__(self, input: Input, /, *args: P.args, **kwargs: P.kwargs) -> Output:
+    def __call__(self, input: Input, /, *args: P.args, **kwargs: P.kwargs) -> Output_co:
         return self._function(input, *args, **kwargs)
 
     @overload
@@ -48,6 +50,7 @@ class Step(Generic[Input, P, Output]):
     @overload
     def undo(
         self,
+        /,
         *,
         action: str | None = None,
         attempts: int | None = None,
