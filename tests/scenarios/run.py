@@ -21,7 +21,7 @@ from suite_outcome import Outcome
 signal.signal(signal.SIGTERM, signal.default_int_handler)
 outcome = Outcome("the scenario suite")
 with outcome.attempt():
-    for folder in ("clients/python/tests", "tests/sinks"):
+    for folder in ("clients/python/tests", "tests/scenarios", "tests/sinks"):
         install.activate(ROOT / folder / "requirements.txt")
     sys.path.insert(1, str(ROOT / "clients/python/src"))
     import pytest

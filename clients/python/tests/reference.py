@@ -1,5 +1,7 @@
 """Renders docs/reference/python.md from the docstrings, which griffe reads."""
 
+import re
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,7 +14,7 @@ This page is generated from the docstrings of the package. [Use Python](../how-t
 
 A method marked *also async* blocks, and the object's attribute `aio` has it with the same arguments: \
 `await bus.aio.publish(…)`, `async for page in bus.aio.read(…)`. A `Duration` is a number of seconds or a \
-`timedelta`, and a `Name` is a string, an integer or a UUID."""
+`timedelta`. The other [type aliases](#type-aliases) are at the end."""
 
 
 class Entry(NamedTuple):
@@ -22,11 +24,15 @@ class Entry(NamedTuple):
     has_both_forms: bool = False
 
 
+@cache
+def package() -> griffe.Module:
+    return griffe.load("quipu", search_paths=[Path(__file__).parents[1] / "src"], docstring_parser="google")
+
+
 def entries() -> list[Entry]:
     """Every public name, with each class followed by its methods and properties."""
-    package = griffe.load("quipu", search_paths=[Path(__file__).parents[1] / "src"], docstring_parser="google")
     found = []
-    for module in (package, package["testing"]):
+    for module in (package(), package()["testing"]):
         for name in sorted(module.exports, key=lambda it: (it != "Bus", it.lower())):
             definition = resolved(module[name])
             found.append(Entry(f"{module.path}.{name}", definition))
@@ -42,15 +48,18 @@ def resolved(item):
 
 
 def members(cls):
+    """A blocking method is described by its async form, which has the signature and the docstring."""
+    twin = cls.module.members.get(f"Async{cls.name}")
+    coroutines = {name: it for name, it in resolved(twin).members.items() if "async" in it.labels} if twin else {}
+
     for name, member in cls.all_members.items():
         member = resolved(member)
         if name.startswith("_"):
             continue
-        if member.is_function or "property" in member.labels:
+        if name in coroutines and not member.docstring:
+            yield Entry(f"{cls.name}.{name}", coroutines[name], is_member=True, has_both_forms=True)
+        elif member.is_function or "property" in member.labels:
             yield Entry(f"{cls.name}.{name}", member, is_member=True)
-        elif member.is_attribute and str(member.value).startswith("blocking"):
-            coroutine = resolved(cls.modules_collection[member.value.arguments[0].canonical_path])
-            yield Entry(f"{cls.name}.{name}", coroutine, is_member=True, has_both_forms=True)
 
 
 def page() -> str:
@@ -65,7 +74,17 @@ def page() -> str:
         if docstring := entry.definition.docstring:
             sections = docstring.parse(warnings=False, returns_multiple_items=False, returns_named_value=False)
             paragraphs += map(section_text, sections)
+    paragraphs += ["## Type aliases", f"```python\n{aliases(found)}\n```"]
     return "\n\n".join(paragraphs) + "\n"
+
+
+def aliases(found: list[Entry]) -> str:
+    """The definitions of the private aliases that the signatures mention."""
+    mentioned = {name for it in found for name in re.findall(r"\b[A-Z][a-z]\w+", declaration(it))}
+    modules = [it for it in package().members.values() if not it.is_alias and it.is_module]
+    items = [it for module in modules for it in module.members.values() if it.name in mentioned and not it.is_alias]
+    types = [it for it in items if it.is_attribute and not isinstance(it.value, griffe.ExprCall)]
+    return "\n".join(sorted(f"{it.name} = {it.value}" for it in types))
 
 
 def declaration(entry: Entry) -> str:
@@ -81,7 +100,7 @@ def declaration(entry: Entry) -> str:
 
 
 def class_declaration(cls) -> str:
-    """Shows the fields of a dataclass or an enum, or a constructor whose arguments are documented."""
+    """Shows the fields of a dataclass or an enum, or a constructor that applications call."""
     head = f"class {cls.name}({', '.join(map(str, cls.bases))})".removesuffix("()")
     fields = [it for it in cls.members.values() if it.is_attribute and "property" not in it.labels]
     fields = [it for it in fields if not it.name.startswith("_")]
@@ -90,7 +109,7 @@ def class_declaration(cls) -> str:
         lines = [f"{it.name}: {it.annotation}" for it in fields]
     elif "Enum" in head:
         lines = [it.name for it in fields]
-    elif cls.docstring and "Args:" in cls.docstring.value:
+    elif "__init__" in cls.members and ("(Exception)" in head or "Args:" in cls.docstring.value):
         lines = signature("def", cls["__init__"]).splitlines()
     else:
         lines = []

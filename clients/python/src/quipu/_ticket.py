@@ -10,7 +10,7 @@ from typing import NewType
 from ._time import Duration, in_seconds, zoned
 
 Ticket = NewType("Ticket", str)
-Ticket.__doc__ = "The text that cancels a delayed event. It is a secret, and can be stored like any string."
+"""The text that cancels a delayed event. It is a secret, and can be stored like any string."""
 
 MURMUR_SEED = 0x9747B28C
 MURMUR_FACTOR = 0x5BD1E995
