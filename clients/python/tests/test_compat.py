@@ -106,7 +106,7 @@ def test_a_verdict_outlasts_a_later_exception_and_ends_with_its_handler(form):
 
     compat.subscribe("fees", {"def": handle, "async def": handle_async, "lambda": lambda it: handle_async(it)}[form])
     fake = Fake(compat.default_bus())
-    assert {it: fake.deliver({"calls": it}, topic="fees") for it in verdicts} == verdicts
+    assert {it: fake.deliver(quipu.Message({"calls": it}, topic="fees")) for it in verdicts} == verdicts
     with pytest.raises(ValueError, match="not being handled"):
         compat.ack(events[0])
 

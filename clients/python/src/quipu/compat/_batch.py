@@ -93,7 +93,7 @@ class BatchEventPublisher:
         except PublishError as error:
             return [(message, it) for message, it in zip(batch, error.results) if isinstance(it, QuipuError)]
         except (TypeError, ValueError) as error:
-            refusal = QuipuError({"title": "INVALID_REQUEST", "status": 400, "detail": str(error), "effect": "none"})
+            refusal = QuipuError({"title": "INVALID_RECORD", "status": 400, "detail": str(error), "effect": "none"})
             return [(message, refusal) for message in batch]
         return []
 
