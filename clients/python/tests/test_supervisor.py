@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -30,7 +31,15 @@ class Jobs:
         host, port = self.address.split(":")
         self.file("tmp").mkdir()
         self.process = self.cluster.python(
-            *("-m", "quipu", APPS / "jobs.py", f"--processes={processes}", f"--host={host}", f"--port={port}", *options),
+            *(
+                "-m",
+                "quipu",
+                APPS / "jobs.py",
+                f"--processes={processes}",
+                f"--host={host}",
+                f"--port={port}",
+                *options,
+            ),
             TOPIC=self.topic,
             TIMEOUT=str(timeout),
             SETTINGS=json.dumps(settings),
@@ -134,15 +143,18 @@ def test_a_timeout_kills_a_thread_and_its_subprocess_and_defers_its_neighbour(jo
 
 
 def test_a_stop_ends_and_defers_the_handlers_that_exceed_the_grace(jobs, api, topic):
-    jobs.start("--grace=0", processes=2, lock=600)
+    jobs.start("--grace=0", processes=3, lock=600)
     jobs.send("polite", type="coroutine")
     jobs.send("blocking", "block", type="coroutine")
-    started = jobs.wait_said("start", 2)
+    jobs.send("offloading", "offload", type="coroutine")
+    started = jobs.wait_said("start", 3)
 
     jobs.process.stop()
     wait_dead(*(it["pid"] for it in started))
-    assert [it["key"] for it in jobs.said("cancelled")] == ["polite"]
-    assert [receive(api, topic)["deliveries"] for _ in started] == [1, 1]
+    assert {it["key"] for it in jobs.said("cancelled")} == {"polite", "offloading"}
+    killed = re.findall(r"killing child (\d+), because the handler", jobs.process.read("err"))
+    assert {it["key"] for it in started if str(it["pid"]) in killed} == {"blocking", "offloading"}
+    assert [receive(api, topic)["deliveries"] for _ in started] == [1, 1, 1]
 
 
 def test_a_lost_lock_ends_the_handler(jobs, api, topic):
@@ -278,13 +290,14 @@ def test_a_deleted_queue_ends_the_command(jobs, cluster, topic):
 
 
 SAGA = """
-import os, quipu
+import asyncio, os, quipu
 bus = quipu.Bus("shop")
 flow = bus.flow("supervised")
 
 @flow.step(attempts=int(os.environ["ATTEMPTS"]))
-def charge(order: dict) -> None:
-    os._exit(7)
+async def charge(order: dict) -> None:
+    print("charging")
+    await asyncio.sleep(1000)
 
 @charge.undo
 def refund(order: dict) -> None:
@@ -292,15 +305,31 @@ def refund(order: dict) -> None:
 """
 
 
-def test_apply_stores_a_new_version_and_a_step_whose_child_dies_is_undone(cluster, bus):
+def test_apply_stores_a_new_version_and_an_interrupted_step_is_undone(cluster, bus):
     (cluster.home / "saga.py").write_text(SAGA)
     for attempts, version in [("2", 1), ("1", 2)]:
         output = cluster.python("-m", "quipu", "saga:bus", "--apply", ATTEMPTS=attempts).finish()
         assert output == [f"flow supervised is at version {version}"]
 
-    worker = cluster.python("-m", "quipu", "saga", "--processes=1", "--queues=supervised", ATTEMPTS="1")
     bus.flow("supervised").start({})
-    assert until("the undo", worker.lines) == ["refunded"]
+    for expected in ("charging", "refunded"):
+        options = ["--processes=1", "--queues=supervised", "--grace=0"]
+        worker = cluster.python("-m", "quipu", "saga", *options, ATTEMPTS="1")
+        assert until(expected, worker.lines) == [expected]
+        worker.stop()
+
+
+@pytest.mark.parametrize("target", ["billing/consumer.py", "billing.consumer"], ids=["file", "module"])
+def test_a_program_that_only_subscribes_gets_a_queue_with_its_name(cluster, bus, topic, target):
+    file = cluster.home / "billing/consumer.py"
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(f"from quipu.compat import subscribe; subscribe({topic!r})(lambda event: print('handled'))")
+    bus.publish({}, topic=topic)
+
+    worker = cluster.python("-m", "quipu", target)
+    assert until("the handler", worker.lines) == ["handled"]
+    assert "--processes 1 --concurrency 1" in worker.read("err")
+    assert cluster.figure(topic, "queue") == ["billing.consumer"]
 
 
 BUS = "import quipu; bus = quipu.Bus('shop')"

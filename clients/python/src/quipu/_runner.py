@@ -17,6 +17,7 @@ from ._breaker import CircuitBreakerOpenError
 from ._errors import Defer, Reject, Retry, log
 from ._ids import handled
 from ._job import DONE, Job, Outcome, failure
+from ._offloaded import joined_if_cancelled
 from ._registry import Invocation, Registry
 
 # The seconds that a cancelled coroutine gets for its cleanup.
@@ -227,7 +228,7 @@ class LocalRunner:
 
     def _run_in_task(self, execution: _Execution) -> None:
         async def run() -> Outcome:
-            async with _django.task_connections():
+            async with _django.task_connections(), joined_if_cancelled():
                 return await run_async(self._registry, execution.job)
 
         def report(task: asyncio.Task[Outcome]) -> None:
@@ -254,7 +255,7 @@ class LocalRunner:
 
         async def capture() -> tuple[Any, BaseException | None]:
             try:
-                async with _django.task_connections():
+                async with _django.task_connections(), joined_if_cancelled():
                     return await work, None
             except BaseException as error:  # noqa: BLE001
                 return None, error

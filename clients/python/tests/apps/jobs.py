@@ -81,6 +81,8 @@ async def in_coroutine(actions: list[str], meta: quipu.Meta) -> None:
         try:
             if "block" in actions:
                 wait_for_release()
+            if "offload" in actions:
+                await asyncio.to_thread(wait_for_release)
             await asyncio.Event().wait()
         finally:
             say("cancelled", meta)

@@ -33,6 +33,8 @@ def import_module(name: str) -> ModuleType:
 
     _django.set_up()
     try:
+        if (spec := importlib.util.find_spec(name)) and spec.origin:
+            sys.argv = [spec.origin]  # As under `python -m`. `quipu.compat` names its queue after the program.
         return importlib.import_module(name)
     except ModuleNotFoundError as error:
         if f"{name}.".startswith(f"{error.name}."):

@@ -13,10 +13,14 @@ from functools import partial
 
 from .._io import on_loop
 from .._job import Job, Outcome
+from .._offloaded import TrackingExecutor
 from .._registry import Registry
 from .._runner import LocalRunner
 from . import application, monitoring
 from .channel import Channel, End, Ended, Ready, Start
+
+# The default executor has one thread for each handler, and this many more.
+SPARE_THREADS = 32
 
 
 def main() -> None:
@@ -65,7 +69,10 @@ def keep_last_output() -> None:
 
 
 async def run(registry: Registry, concurrency: int, connection: socket.socket) -> None:
-    runner = LocalRunner(registry, concurrency, asyncio.get_running_loop())
+    loop = asyncio.get_running_loop()
+    loop.set_default_executor(TrackingExecutor(concurrency + SPARE_THREADS))
+    runner = LocalRunner(registry, concurrency, loop)
+
     # The channel is on another loop, so a coroutine that blocks this one delays no thread's outcome.
     await on_loop(serve(registry, runner, connection))
     runner.close()
