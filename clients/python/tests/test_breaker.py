@@ -1,7 +1,8 @@
 import asyncio
 
 import pytest
-from quipu import CircuitBreaker, CircuitBreakerOpenError
+
+from quipu import CircuitBreaker, CircuitBreakerOpenError, Reject
 
 
 def test_a_breaker_opens_and_closes_although_trial_calls_hang_or_are_cancelled(monkeypatch):
@@ -36,3 +37,15 @@ def test_a_breaker_opens_and_closes_although_trial_calls_hang_or_are_cancelled(m
     assert breaker.state == "half-open"
     asyncio.run(hanging)
     assert breaker.state == "closed"
+
+
+def test_a_decorated_coroutine_stays_one_and_a_rejection_is_no_failure():
+    breaker = CircuitBreaker(failure_threshold=1)
+
+    @breaker
+    async def throw(error):
+        raise error
+
+    pytest.raises(Reject, asyncio.run, throw(Reject))
+    pytest.raises(OSError, asyncio.run, throw(OSError))
+    pytest.raises(CircuitBreakerOpenError, asyncio.run, throw(OSError))

@@ -238,6 +238,29 @@ def test_a_record_stays_if_its_dead_letter_is_denied(cluster, bus, topic, caplog
     assert cluster.figure(topic, "unsettled") == [1]
 
 
+def test_the_topic_of_a_handler_may_be_an_alias_or_a_missing_store(cluster, bus, topic):
+    queue = bus.queue("q")
+    store = bus.store(f"{topic}.store")
+    seen = set()
+
+    @queue.on(topic=topic)
+    @queue.on(topic=store)
+    def handle(_: Packed, meta: Meta):
+        seen.add((meta.topic, meta.revision))
+
+    cluster.quipu("topic", "create", f"{topic}.v1")
+    cluster.quipu("topic", "alias", topic, f"{topic}.v1")
+    with pytest.raises(ValueError, match="pass start="):
+        bus.run()
+
+    cluster.quipu("queue", "create", "q", f"--topic={topic}.v1")
+    with bus.running():
+        until("the queues", lambda: bus.is_healthy)
+        bus.publish(Packed(1), topic=topic)
+        store.append("a", [Packed(2)], expected=0)
+        until("both events", lambda: seen == {(f"{topic}.v1", None), (store.name, 1)})
+
+
 def typed(parcel: Packed): ...
 def plain(body: bytes): ...
 def extra(parcel: Packed, count: int): ...

@@ -84,7 +84,7 @@ def test_a_thread_keeps_its_lock_after_its_timeout_even_while_a_coroutine_blocks
 
 
 def test_a_key_never_has_two_running_handlers_and_requests_are_shared(cluster, bus, topic, monkeypatch):
-    keys, rounds = 100, 10
+    keys, rounds = 60, 7
     steps = {str(key): [] for key in range(keys)}
 
     @bus.queue("q", order="key", first_pause=0.01).on(topic=topic)

@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeVar, overload
 
 from pydantic import BaseModel
 
-from . import _metrics, _outbox, _running
+from . import _metrics, _outbox
 from ._definition import Definition, checked_name, span
 from ._envelope import Message, Name, Record, attribute, enveloped
 from ._errors import QuipuError
@@ -21,7 +21,7 @@ from ._publish import Published, Publisher, all_confirmed
 from ._queue import Order, Queue, Settings, UnknownTypes
 from ._read import E, Page, Reader, Selection, Start
 from ._registry import Registry
-from ._running import CONCURRENCY, LocalWorker, Running
+from ._running import CONCURRENCY, LocalWorker, Running, are_healthy, run_worker
 from ._store import Store
 from ._ticket import check_ticket
 from ._time import TIMEOUT, Deadline, Duration
@@ -33,10 +33,10 @@ M = TypeVar("M", bound=Callable[[Meta], Iterator[object]])
 class AsyncBus:
     """The calls of a `Bus` as coroutines, which is `bus.aio`. They work on any event loop."""
 
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, registry: Registry) -> None:
         self._nodes = nodes
         self._publisher = Publisher(nodes)
-        self._registry = Registry()
+        self._registry = registry
 
     async def publish(
         self,
@@ -208,7 +208,7 @@ class AsyncBus:
         Unless the application handles SIGTERM, that signal stops all runs, which then raise `SystemExit(0)`.
         """
         worker = LocalWorker(self._registry, concurrency, grace, only, is_embedded=False)
-        await _running.run(worker)
+        await run_worker(worker)
         if worker.is_terminated:
             raise SystemExit(0)
 
@@ -235,8 +235,8 @@ class Bus:
     def __init__(self, name: str, *, url: str | None = None, token: str | None = None) -> None:
         self.name = attribute("name", name)
         self._nodes = Nodes(self.name, url, token)
-        self.aio = AsyncBus(self._nodes)
-        self._registry = self.aio._registry
+        self._registry = Registry()
+        self.aio = AsyncBus(self._nodes, self._registry)
         self._queues: dict[str, Queue] = {}
         self._flows: dict[str, Flow[Any]] = {}
         _metrics.default_service = _metrics.default_service or self.name
@@ -274,7 +274,7 @@ class Bus:
         Args:
             name: Each queue of a topic gets all its events.
             start: The first event of a new queue: `"earliest"`, `"latest"`, an offset or a time. The default is
-                the earliest, but a worker fails if that is older than a day.
+                the earliest, but a worker fails if that is older than a day, or if the topic is an alias.
             order: With `"key"`, the events of one key are handled one at a time, in order.
             lock: The seconds until the events of a dead worker are delivered again. A handler may take longer.
             max_deliveries: The number of deliveries after which an event becomes a dead letter.
@@ -405,7 +405,7 @@ class Bus:
         """
         worker = LocalWorker(self._registry, concurrency, grace, only, is_embedded=False)
         with suppress(KeyboardInterrupt):
-            asyncio.run(_running.run(worker))
+            asyncio.run(run_worker(worker))
 
     def running(
         self, *, concurrency: int = CONCURRENCY, grace: Duration = GRACE, only: set[str] | None = None
@@ -428,4 +428,4 @@ class Bus:
     @property
     def is_healthy(self) -> bool:
         """Whether handlers run in this process, all their queues respond, and no handler outlasts its timeout."""
-        return _running.is_healthy(self._registry)
+        return are_healthy(self._registry)

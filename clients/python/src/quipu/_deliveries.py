@@ -69,9 +69,9 @@ class Deliveries(Source):
 
     async def declare(self) -> None:
         start = self._declaration.start
-        if start is None and await self._would_handle_old_events():
+        if start is None and await self._may_handle_old_events():
             raise ValueError(
-                f"{self} does not exist, and would handle events that are older than a day: "
+                f"{self} does not exist, and may get events that are older than a day: "
                 'pass start="latest" to skip the stored events, or start="earliest" to handle them all'
             )
 
@@ -82,10 +82,15 @@ class Deliveries(Source):
             log.warning("%s: %s", self, warning)
         _metrics.subscribed(self._nodes.service, self._topic, self._queue)
 
-    async def _would_handle_old_events(self) -> bool:
+    async def _may_handle_old_events(self) -> bool:
         if await self._find(self._path):
             return False
-        page = await self._find(route(self._topic, "records"), until="@-1d", limit=1)
+        try:
+            page = await self._find(route(self._topic, "records"), until="@-1d", limit=1)
+        except QuipuError as error:
+            if error.code != "INVALID_ALIAS" and error.status != 400:
+                raise
+            return True  # An alias, or a topic with very many partitions, cannot be read in one request.
         return bool(page and page["records"])
 
     async def _find(self, path: str, **params: object) -> Any:

@@ -117,7 +117,8 @@ class Locks:
 
         self._runner = runner
         self._on_change = on_change
-        self._waiting: deque[Lease] = deque()
+        self._waiting: deque[Lease] = deque()  # They are all from the latest receive.
+        self._start_timer: asyncio.TimerHandle | None = None
         self._ahead: dict[Source, LockAhead] = {}
         self._settling_max = SETTLING_MAX
         self._is_exclusive = False  # A job that must run alone waits or runs.
@@ -135,7 +136,7 @@ class Locks:
     def add(self, source: Source, locks: list[Lock]) -> None:
         self._ahead[source] = LockAhead(locks)
         self._settling_max = SETTLING_MAX + 2 * len(locks)
-        ending = {it.lock.job.name for it in self.running if it.ending}
+        running_names = {it.lock.job.name for it in self.running}
         # A crash must not use the last delivery of a job that has not started. The next receive locks none ahead.
         is_too_many = source.ahead_max and len(locks) > self._runner.free and any(it.is_last for it in locks)
 
@@ -144,16 +145,18 @@ class Locks:
             if lock.outcome:
                 self._ahead[source].note(0, lock.outcome)
                 self._settle(lease, lock.outcome)
-            elif lock.job.name in ending:
+            elif lock.job.name in running_names:
                 log.warning("%s is deferred, because its previous handler has not ended", lock.job.name)
                 self._settle(lease, replace(NOT_STARTED, pause=lock.seconds))
             elif self._is_closed or is_too_many:
                 self._settle(lease, NOT_STARTED)
             else:
                 self._waiting.append(lease)
-                if not lock.is_alone:
-                    lease.set_alarm(START_TIMEOUT, self._give_back)
+
         self.advance()
+        if self._start_timer:
+            self._start_timer.cancel()
+        self._start_timer = asyncio.get_running_loop().call_later(START_TIMEOUT, self._give_back_late)
 
     def advance(self) -> None:
         """Starts the waiting jobs that can have a slot."""
@@ -192,6 +195,11 @@ class Locks:
         lease.started_at = monotonic()
         lease.set_alarm(job.timeout, self._time_out)
         self._runner.start(job).add_done_callback(partial(self._finish, lease))
+
+    def _give_back_late(self) -> None:
+        for lease in list(self._waiting):
+            if not lease.lock.is_alone:
+                self._give_back(lease)
 
     def _give_back(self, lease: Lease) -> None:
         self._waiting.remove(lease)

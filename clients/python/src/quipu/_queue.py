@@ -76,6 +76,14 @@ def _check_choice(name: str, value: object, choices: tuple[str, ...]) -> None:
         raise ValueError(f"{name} is {value!r}: use one of {', '.join(map(repr, choices))}")
 
 
+def _type_of(record: dict[str, Any]) -> str | None:
+    """As `read_meta(record).type`, but quick for the usual event, because one thread routes all records."""
+    stated: str | None = record.get("envelope", {}).get("type")
+    if stated and record["value"] is not None:
+        return stated
+    return read_meta(record).type
+
+
 class Queue:
     """The handlers that share a queue's name and settings. `Bus.queue` returns it.
 
@@ -99,7 +107,7 @@ class Queue:
 
     @overload
     def on(
-        self, *, topic: str | NamedStore | None = None, type: str | None = None, timeout: Duration = HANDLER_TIMEOUT
+        self, /, *, topic: str | NamedStore | None = None, type: str | None = None, timeout: Duration = HANDLER_TIMEOUT
     ) -> Callable[[F], F]: ...
 
     def on(
@@ -201,18 +209,17 @@ class Queue:
     def _choose(self, topic: str, record: dict[str, Any]) -> Job | Outcome:
         """Returns a record's job, or its outcome if it has no handler. `topic` may be an alias."""
         handlers = self._topics[topic]
-        meta = read_meta(record)
-        type_name = meta.type if meta.type in handlers else None
-
-        if meta.type is None and len(handlers) == 1:
+        type_name = _type_of(record)
+        if type_name is None and len(handlers) == 1:
             # Plain JSON has the only type that is expected, if it validates as that class.
             ((only_type, handler),) = handlers.items()
             if declared(handler.body):
                 type_name = only_type
 
-        if type_name not in handlers:
-            return self._without_handler(meta)
-        return Job(self._key(topic, type_name), describe(self.name, record), record, handlers[type_name].timeout)
+        selected = type_name if type_name in handlers else None
+        if selected not in handlers:
+            return self._without_handler(read_meta(record))
+        return Job(self._key(topic, selected), describe(self.name, record), record, handlers[selected].timeout)
 
     def _without_handler(self, meta: Meta) -> Outcome:
         verdict = self._settings.unknown_types or self._default_verdict(meta)

@@ -6,7 +6,7 @@ import signal
 import threading
 from collections.abc import Generator
 from concurrent.futures import Future
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 from ._io import private_loop, spawn
 from ._registry import Registry
@@ -34,7 +34,7 @@ class LocalWorker:
 
         self.registry = registry
         self.only = only
-        self.is_embedded = is_embedded
+        self._is_embedded = is_embedded
         self.is_terminated = False
         self._concurrency = concurrency
         self._grace = in_seconds(grace, "grace")
@@ -47,9 +47,24 @@ class LocalWorker:
             raise RuntimeError("these handlers are already running: call `bus.running()` again for another worker")
 
         runner = LocalRunner(self.registry, self._concurrency, loop)
-        self.worker = Worker(self.registry.select(self.only), runner, self._grace, is_embedded=self.is_embedded)
+        self.worker = Worker(self.registry.select(self.only), runner, self._grace, is_embedded=self._is_embedded)
         _workers.add(self)
         self.finished: Future[None] = spawn(self._work(runner))
+
+    def start_with_own_loop(self) -> None:
+        """For an application without a loop. On the private loop, a handler that blocks would stop the renewals."""
+        loop = asyncio.new_event_loop()
+        try:
+            self.start(loop)
+        except Exception:
+            loop.close()
+            raise
+
+        def serve() -> None:
+            with asyncio.Runner(loop_factory=lambda: loop) as runner:
+                runner.run(self.join())
+
+        threading.Thread(target=serve, name="quipu-coroutines", daemon=True).start()
 
     def stop(self) -> None:
         private_loop().call_soon_threadsafe(self.worker.stop)
@@ -73,7 +88,7 @@ _workers: set[LocalWorker] = set()
 _scripts: set[LocalWorker] = set()  # Those that SIGTERM stops.
 
 
-def is_healthy(registry: Registry) -> bool:
+def are_healthy(registry: Registry) -> bool:
     workers = [it.worker for it in _workers.copy() if it.registry is registry]
     return bool(workers) and all(it.is_healthy for it in workers)
 
@@ -88,19 +103,19 @@ class Running:
 
     def __init__(self, local: LocalWorker) -> None:
         self._local = local
-        self._exits = ExitStack()
 
     def __enter__(self) -> None:
-        with ExitStack() as exits:
-            self._local.start(exits.enter_context(_loop_in_thread()))
-            exits.callback(self._local.finished.result)
-            exits.callback(self._local.stop)
+        self._local.start_with_own_loop()
+        try:
             spawn(self._local.wait_declared()).result()
-            self._exits = exits.pop_all()
+        except BaseException:
+            self.__exit__()
+            raise
 
     def __exit__(self, *_: object) -> None:
         if self._local in _workers:  # A forked process has no worker to wait for.
-            self._exits.close()
+            self._local.stop()
+            self._local.finished.result()
 
     async def __aenter__(self) -> None:
         self._local.start(asyncio.get_running_loop())
@@ -115,24 +130,7 @@ class Running:
         await self._local.join()
 
 
-@contextmanager
-def _loop_in_thread() -> Generator[asyncio.AbstractEventLoop]:
-    """A loop for an application without one. On the private loop, a handler that blocks would stop the renewals."""
-    loop = asyncio.new_event_loop()
-    closing = asyncio.Event()
-
-    def serve() -> None:
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            runner.run(closing.wait())
-
-    threading.Thread(target=serve, name="quipu-coroutines", daemon=True).start()
-    try:
-        yield loop
-    finally:
-        loop.call_soon_threadsafe(closing.set)
-
-
-async def run(local: LocalWorker) -> None:
+async def run_worker(local: LocalWorker) -> None:
     """Works until a cancellation, SIGTERM or a fatal error."""
     local.start(asyncio.get_running_loop())
     with _stop_on_sigterm(local):
