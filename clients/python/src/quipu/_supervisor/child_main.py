@@ -65,7 +65,7 @@ def keep_last_output() -> None:
     faulthandler.enable()
     faulthandler.register(signal.SIGUSR1)
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)
+        sys.stdout.reconfigure(line_buffering=True)  # pyright: ignore[reportUnknownMemberType]
 
 
 async def run(registry: Registry, concurrency: int, connection: socket.socket) -> None:
