@@ -164,7 +164,7 @@ def test_a_redelivered_event_starts_and_signals_once(cluster, bus, topic):
             raise OSError("after the signal")
 
     flow.apply()
-    bus.publish({}, topic=topic, tenant="north")
+    bus.publish(b"approval", topic=topic, tenant="north")
     with bus.running():
         until("the second delivery", lambda: len(keys) == 2)
 

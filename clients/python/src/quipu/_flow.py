@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from types import EllipsisType
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from ._action import Action
 from ._definition import Definition, Fields, checked_name, limits, shift, span
@@ -146,10 +146,11 @@ class Flow(Generic[Input]):
 
         return decorate if function is None else decorate(function)
 
+    @overload
     def expect(
         self,
         signal: str,
-        data: type[T] = object,  # type: ignore[assignment]
+        data: type[T],
         *,
         timeout: Duration | None = None,
         until: str | None = None,
@@ -159,7 +160,38 @@ class Flow(Generic[Input]):
         when: str | None = None,
         parallel: str | None = None,
         title: str | None = None,
-    ) -> Signal[T]:
+    ) -> Signal[T]: ...
+
+    @overload
+    def expect(
+        self,
+        signal: str,
+        data: Any = Any,
+        *,
+        timeout: Duration | None = None,
+        until: str | None = None,
+        offset: Duration | None = None,
+        id: str | None = None,
+        on_failure: OnFailure | None = None,
+        when: str | None = None,
+        parallel: str | None = None,
+        title: str | None = None,
+    ) -> Signal[Any]: ...
+
+    def expect(
+        self,
+        signal: str,
+        data: Any = Any,
+        *,
+        timeout: Duration | None = None,
+        until: str | None = None,
+        offset: Duration | None = None,
+        id: str | None = None,
+        on_failure: OnFailure | None = None,
+        when: str | None = None,
+        parallel: str | None = None,
+        title: str | None = None,
+    ) -> Signal[Any]:
         """Declares that the next step waits for a signal. It needs either `timeout` or `until`.
 
         Args:
@@ -310,7 +342,7 @@ class Flow(Generic[Input]):
 
     def _register(self, function: Callable[..., object], name: str | None) -> str:
         if isinstance(function, Step):
-            function = function._function
+            function = cast("Step[Any, ..., object]", function)._function
         name = checked_name("action", name or getattr(function, "__name__", None))
         if name in ("timer", "request", "none"):
             raise ValueError(f"the action name {name} is reserved: rename the function, or pass `action`")
