@@ -76,6 +76,7 @@ async fn any_node_serves_the_api_even_if_the_advertised_addresses_are_unreachabl
         only_the_holder_of_a_lock_causes_a_dead_letter
         waiting_callers_block_no_verdict_and_may_leave
         a_store_checks_revisions_and_drops_repeated_requests
+        a_list_for_a_store_keeps_the_order_of_each_key
         a_forged_header_is_never_an_author
         any_node_stores_the_result_of_a_task_once
         a_stream_reports_a_trimmed_deleted_or_recreated_topic

@@ -51,6 +51,21 @@ pub(super) async fn a_forged_header_is_never_an_author(plain: &Plain) -> Result<
     Ok(())
 }
 
+pub(super) async fn a_list_for_a_store_keeps_the_order_of_each_key(plain: &Plain) -> Result<()> {
+    let one = plain.at(1).with("-H", "Idempotency-Key: list");
+    let lines = Vec::from_iter((0..9).map(|n| json!({"key": n % 3, "value": [n]}).to_string()));
+    let stored =
+        one.post("/v1/topics/keyed/records?create=true", &lines.join("\n")).await?.json(200)?;
+
+    let stream = one.get("/v1/topics/keyed/streams/1").await?.json(200)?;
+    for (index, line) in [1_usize, 4, 7].into_iter().enumerate() {
+        let event = &stream["events"][index];
+        ensure!(event["value"][0] == line, "{stream}");
+        ensure!(event["offset"] == stored["results"][line]["offset"], "{stored}");
+    }
+    Ok(())
+}
+
 pub(super) async fn any_node_stores_the_result_of_a_task_once(plain: &Plain) -> Result<()> {
     let definition = "{flow: trip, steps: [{id: nap, sleep: 1ms}, {id: hotel, action: book}]}";
     plain.at(1).send("PUT", "/v1/flows/trip", definition).await?.json(201)?;

@@ -42,6 +42,8 @@ pub(crate) const WRITE_BYTES_MAX: usize = 256 << 10;
 /// Maximum total size of the queue records that one request locks. The response is larger, because
 /// it has the records as JSON.
 pub(crate) const RECEIVE_BYTES_MAX: u32 = 2 << 20;
+/// Maximum number of streams to which one list of records is appended concurrently.
+pub(crate) const APPENDS_MAX: usize = 256;
 /// Maximum number of dead letters that one request writes concurrently. Each occupies one job of
 /// the caller's principal.
 pub(crate) const DEAD_LETTERS_MAX: usize = 8;

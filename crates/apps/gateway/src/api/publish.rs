@@ -1,10 +1,12 @@
 //! Publishes one event, or a list of records.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::header::RETRY_AFTER;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use percent_encoding::percent_decode;
 use quipu_client::{
     Effect, ErrorCode, NewRecord, NewTopic, Receipt, RecordHeader, TRACEPARENT, TRACESTATE,
@@ -20,7 +22,7 @@ use super::delay::{self, DELAY_TICKET};
 use super::handled_by::HandledBy;
 use super::{Call, document};
 use crate::exchange::Exchange;
-use crate::limits::{CALL_TIMEOUT, RECORDS_MAX};
+use crate::limits::{APPENDS_MAX, CALL_TIMEOUT, RECORDS_MAX};
 use crate::problem::{Problem, Result};
 use crate::session::is_for_deleted_topic;
 
@@ -303,9 +305,46 @@ async fn store(
     records: &[NewRecord],
     topic_kind: TopicKind,
 ) -> Result<Vec<Result<Receipt>>> {
-    let producer = &call.session.producer;
-    producer.prepare(&call.name).await?;
+    call.session.producer.prepare(&call.name).await?;
     let deadline = Instant::now() + CALL_TIMEOUT;
+    if topic_kind == TopicKind::Plain {
+        return Ok(store_in_order(call, Vec::from_iter(records), topic_kind, deadline).await);
+    }
+
+    // Each append waits for a flush, so different streams must not wait for each other.
+    let mut appends = Vec::new();
+    for indexes in indexes_by_key(records) {
+        let events = Vec::from_iter(indexes.iter().map(|index| &records[*index]));
+        appends.push(async move {
+            let results = store_in_order(call, events, topic_kind, deadline).await;
+            Vec::from_iter(indexes.into_iter().zip(results))
+        });
+    }
+    let results: Vec<_> = stream::iter(appends).buffer_unordered(APPENDS_MAX).collect().await;
+    Ok(BTreeMap::from_iter(results.into_iter().flatten()).into_values().collect())
+}
+
+/// Groups the records that have the same key. A record without a key is a group by itself.
+fn indexes_by_key(records: &[NewRecord]) -> Vec<Vec<usize>> {
+    let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    let mut first_indexes = BTreeMap::new();
+    for (index, record) in records.iter().enumerate() {
+        let first = match record.key.as_deref() {
+            Some(key) => *first_indexes.entry(key).or_insert(index),
+            None => index,
+        };
+        groups.entry(first).or_default().push(index);
+    }
+    groups.into_values().collect()
+}
+
+async fn store_in_order(
+    call: &Call,
+    records: Vec<&NewRecord>,
+    topic_kind: TopicKind,
+    deadline: Instant,
+) -> Vec<Result<Receipt>> {
+    let producer = &call.session.producer;
     let mut deliveries = Vec::new();
 
     for record in records {
@@ -336,7 +375,7 @@ async fn store(
         };
         results.push(result);
     }
-    Ok(results)
+    results
 }
 
 /// Parses, completes and encodes every document before one is sent, so that an invalid body stores
