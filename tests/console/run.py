@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests the console in Chromium, and /v1 with schemathesis, on three secure nodes.
+"""Tests the console in Chromium, and /v1 with schemathesis and JavaScript, on three secure nodes.
 
 The nodes are started from QUIPU_BIN or ~/.cache/quipu/target/debug/quipu, and the Rust examples from
 the folder `examples` next to it. `chromium` must be on the PATH. The other tools are installed into
@@ -14,7 +14,7 @@ import time
 import traceback
 from pathlib import Path
 
-from scene import Scene  # also puts tests/kafka on the path
+from scene import Scene, WebCluster  # also puts tests/kafka on the path
 
 import install
 from node import ROOT
@@ -32,13 +32,13 @@ def install_tools() -> str:
     return Path(modules, "axe-core/axe.min.js").read_text(encoding="utf-8")
 
 
-def run_test(outcome: Outcome, test, scene: Scene, tab) -> None:
+def run_test(outcome: Outcome, test, scene: WebCluster, tab) -> None:
     began = time.monotonic()
     tab.faults = []
     try:
         test(scene, tab)
     except Exception:
-        tab.faults += [traceback.format_exc(), f"at {tab.page.url}", *(it.output() for it in scene.nodes.values())]
+        tab.faults += [traceback.format_exc(), f"at {tab.page.url}", scene.output()]
     for fault in tab.faults:
         print(fault)
     outcome.record(f"{test.__name__} ({time.monotonic() - began:.1f} s)", not tab.faults)
@@ -48,6 +48,14 @@ def run_all(outcome: Outcome, args: argparse.Namespace) -> None:
     axe = install_tools()
     import browser
     import checks
+    import javascript
+
+    scripts = [it for it in javascript.TESTS if args.only in it.__name__]
+    if scripts and args.pictures is None:
+        with javascript.Agency() as agency, browser.open_tab(agency.urls[1], axe) as tab:
+            for test in scripts:
+                run_test(outcome, test, agency, tab)
+                agency.kill_programs()
 
     empty = [it for it in [checks.empty_pages_are_accessible] if args.only in it.__name__]
     populated = [it for it in checks.POPULATED if args.only in it.__name__]
