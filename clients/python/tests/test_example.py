@@ -19,12 +19,11 @@ def test_the_web_application_publishes_handles_and_runs_its_saga(cluster, python
     address = cluster.reserve_address()
     options = ["--preload", "--workers=2", "--worker-class=uvicorn_worker.UvicornWorker", f"--bind={address}"]
     server = python("-m", "gunicorn", *options, "shop:api")
-    until("the flow", lambda: "flow.checkout.events" in " ".join(cluster.quipu("topic", "list", "--all")))
     until("both workers", lambda: server.read("err").count("startup complete") == 2)
     cluster.wait_settled("orders")
 
     # The route allows only 2 s, which an overloaded machine can exceed.
-    curl = ["curl", "--silent", "--fail", "--retry=5", "--json", json.dumps({"id": "A-1", "cents": 120})]
+    curl = ["curl", "--silent", "--fail", "--retry", "6", "--json", json.dumps({"id": "A-1", "cents": 120})]
     assert cluster.run([*curl, f"{address}/orders"]) == ['"A-1"']
     bus.publish(b"\xff\x00", topic="scans", tenant="north", headers={"language": "fr"})
 

@@ -75,7 +75,7 @@ def test_every_metric_counts_its_events_once(cluster, topic):
     with bus.running():
         cluster.wait_settled(topic)
         blocked.clear()
-        cluster.quipu("dlq", "redrive", f"{topic}.dlq", "--yes")
+        cluster.quipu("dlq", "redrive", f"{topic}.dlq")
         until("the redriven event", lambda: totals("counted")["dlq_retries_total"])
 
     counted = totals("counted")
