@@ -788,6 +788,8 @@ components:
         instance: { type: string }
         tenant: { type: [string, "null"] }
         correlation_id: { type: string }
+        traceparent: { type: [string, "null"], description: Of the start of the instance. }
+        tracestate: { type: [string, "null"] }
         step: { type: string }
         action: { type: string }
         attempt: { type: integer, description: Counts from 1. }

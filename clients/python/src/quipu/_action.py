@@ -148,6 +148,7 @@ def meta_of(flow: str, data: dict[str, Any]) -> Meta:
         key=data["key"],
         tenant=data["tenant"],
         correlation_id=data["correlation_id"],
+        headers={name: data[name] for name in ("traceparent", "tracestate") if data.get(name)},
         deliveries=data["attempt"],
         revision=data["revision"],
     )

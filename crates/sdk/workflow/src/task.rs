@@ -47,6 +47,10 @@ pub struct Task<I = Value> {
     pub tenant: Option<String>,
     /// The correlation id of the instance's events.
     pub correlation_id: String,
+    /// The span that started the instance, in the form of W3C Trace Context.
+    pub traceparent: Option<String>,
+    /// The vendor data of that trace.
+    pub tracestate: Option<String>,
     /// The same in every attempt, and different for every step, item, instance and round of
     /// undoing. Pass it to the target as its idempotency key.
     pub effect_key: String,
@@ -328,6 +332,8 @@ impl Flow {
             timeout_ms: progress.timeout_ms(revision),
             tenant: history.tenant.clone(),
             correlation_id: history.context.correlation_id().unwrap_or_default().to_owned(),
+            traceparent: history.context.span().map(|span| span.to_string()),
+            tracestate: history.context.state().map(str::to_owned),
             effect_key: if round == 0 {
                 step_effect_key.clone()
             } else {
