@@ -17,6 +17,7 @@ from quipu._event import read_meta, read_value
 from quipu._http import Node
 from quipu._ids import Cause, handled, reply_id
 from quipu._nodes import route
+from quipu._time import Deadline
 
 
 @quipu.event(key="permit", version=2)
@@ -169,9 +170,11 @@ def test_a_failed_wait_neither_raises_nor_stores_the_event_again(cluster, bus, a
         return await send(node, request, wire)
 
     monkeypatch.setattr(Node, "send", fail_to_wait)
-    assert bus.publish({}, topic=topic, handled_by="idle").handling == "unknown"
+    published = bus.publish({}, topic=topic, handled_by="idle")
+    assert published.handling == "unknown"
     assert len(cluster.events(topic)) == 1
-    assert bus.publish({}, topic=topic, handled_by="idle", timeout=3).handling == "pending"
+    # Only the wait gets the short deadline, because a flush can take longer.
+    assert asyncio.run(bus.aio._publisher.wait_handled(published, "idle", Deadline(0.5))) == "pending"
 
 
 def test_permanent_errors_are_raised_without_a_retry(cluster, bus, topic, monkeypatch, caplog):

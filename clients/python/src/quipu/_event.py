@@ -173,18 +173,20 @@ def read_meta(record: Mapping[str, Any]) -> Meta:
 
 def read_value(record: Mapping[str, Any], annotation: Any) -> Any:
     """The value as `bytes`, or as any type that Pydantic validates. `Any` gives JSON, or else text, or else bytes."""
-    if annotation is bytes:
-        return as_bytes(record["value"])
-
     headers = dict(record["headers"])
     content_type = headers.get("content-type")
+    is_untyped = annotation is Any or annotation is object
+    # Bytes can start like the prefix of a schema, so what the node has decoded does not count.
+    if annotation is bytes or (is_untyped and content_type == BYTES):
+        return as_bytes(record["value"])
+
     event_type = declared(annotation)
     try:
         if event_type:
             check_envelope(record.get("envelope", {}), event_type)
         data = read_data(record, headers, is_declared=event_type is not None)
-        if annotation is Any or annotation is object:
-            return data if content_type == BYTES else guess(data)
+        if is_untyped:
+            return guess(data)
         if annotation is str and content_type != JSON:
             return data.decode()
         return adapter(annotation).validate_json(data)
