@@ -130,7 +130,7 @@ class Deliveries(Source):
             record["lock_ms"] / 1000,
             is_alone=record["alone"],
             is_repeated=record["deliveries"] > 1,
-            is_last=record.get("last", False),
+            is_last=record["last"],
             outcome=chosen if isinstance(chosen, Outcome) else None,
         )
 
