@@ -296,7 +296,7 @@ def test_prometheus_has_every_metric_by_service(cluster, topic, visits, promethe
     breaker.call(publish, 1)
     with consumer.bus.running():
         cluster.wait_settled(visits)
-        cluster.quipu("dlq", "redrive", f"{topic}.dlq.visit")
+        cluster.quipu("dlq", "redrive", f"{topic}.dlq.visit", f"--source={visits}")
         cluster.wait_settled(visits)
 
     # A rate counts only what follows the first scrape.
