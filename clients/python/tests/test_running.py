@@ -161,11 +161,10 @@ def test_topics_take_turns(cluster, bus, topic):
 @pytest.mark.parametrize("cause", ["cancellation", "end-of-the-loop", "thread"])
 def test_stops_use_no_delivery(cluster, bus, topic, cause):
     deliveries = []
-    released = threading.Event()
 
     def blocking(meta: Meta):
         deliveries.append(meta.deliveries)
-        released.wait()
+        threading.Event().wait()  # If it returned, its late ack would be sent during another test.
 
     async def waiting(meta: Meta):
         deliveries.append(meta.deliveries)
@@ -183,7 +182,6 @@ def test_stops_use_no_delivery(cluster, bus, topic, cause):
     bus.publish(0, topic=topic)
     for _ in range(2):
         asyncio.run(deploy())
-    released.set()
     assert deliveries == [1, 1]
 
 
