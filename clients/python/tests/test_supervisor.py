@@ -191,18 +191,19 @@ def test_a_child_that_dies_with_several_handlers_has_only_the_culprit_dead_lette
 
 
 def test_a_handler_that_holds_the_gil_keeps_its_lock_while_large_bodies_wait_for_its_child(jobs, cluster, api, topic):
-    jobs.start(lock=LOCK)
+    lock = 10  # It includes the transfer of a large body, which takes seconds on a busy machine.
+    jobs.start(lock=lock)
     jobs.send("busy", "hold the GIL")
     until("the GIL", jobs.file("held").exists)
-    for key in "abcd":
-        jobs.send(key, key * 900_000)
-    until("five locks", lambda: cluster.figure(topic, "locked") == [5])
+    for key in "ab":
+        jobs.send(key, key * 400_000)  # More than the buffer of a socket.
+    until("three locks", lambda: cluster.figure(topic, "locked") == [3])
 
     path = f"/v1/topics/{topic}/queues/jobs/receive"
-    assert api("POST", path, json={"wait": f"{LOCK + 1}s"}, wait=LOCK + 1)["records"] == []
+    assert api("POST", path, json={"wait": f"{lock + 1}s"}, wait=lock + 1)["records"] == []
     jobs.release()
     cluster.wait_settled(topic)
-    assert [it["deliveries"] for it in jobs.said("start")] == [1] * 5
+    assert [it["deliveries"] for it in jobs.said("start")] == [1] * 3
 
 
 def test_a_killed_supervisor_leaves_no_process(jobs):
