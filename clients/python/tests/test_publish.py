@@ -6,7 +6,6 @@ import random
 import threading
 from dataclasses import dataclass
 from datetime import date
-from typing import Any
 from uuid import UUID
 
 import pytest
@@ -56,14 +55,14 @@ def requests(monkeypatch):
 
 
 @pytest.mark.quick
-def test_any_bytes_and_json_values_return_unchanged(bus, topic, stored):
+def test_any_bytes_and_json_values_return_unchanged(bus, topic):
     blobs = [b"", b"null", b' {\n\t"a": 1.0 } ', b'{"hex":"ff"}', b"\0\0\0\0\7{}", bytes(range(256)), bytes(800_000)]
     blobs += [random.Random(size).randbytes(size) for size in range(50)]
     cloud_event = {"specversion": "1.0", "id": "1", "type": "Other", "source": "a", "data": 1}
     values = [*blobs, None, "", "1", "a\u2028b", 2**70, {"hex": "ff"}, cloud_event]
 
     bus.publish_many(values, topic=topic)
-    assert [read_value(it, Any) for it in stored()] == values
+    assert [it for page in bus.read(topic=topic) for it in page.events] == values
 
 
 def test_envelopes_are_those_of_the_rust_sdk(cluster, bus, topic, stored):
