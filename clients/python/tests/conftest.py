@@ -7,11 +7,12 @@ import postgresql
 import pytest
 from cluster import Cluster
 from node import Fixture, Process, until
+
 from quipu import Bus
+from quipu._calls.http import Node
+from quipu._calls.io import drive
+from quipu._calls.nodes import Nodes
 from quipu._errors import unreachable
-from quipu._http import Node
-from quipu._io import drive
-from quipu._nodes import Nodes
 from quipu._time import Deadline
 
 

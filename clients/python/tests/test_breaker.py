@@ -7,7 +7,7 @@ from quipu import CircuitBreaker, CircuitBreakerOpenError, Reject
 
 def test_a_breaker_opens_and_closes_although_trial_calls_hang_or_are_cancelled(monkeypatch):
     now = 0
-    monkeypatch.setattr("quipu._breaker.monotonic", lambda: now)
+    monkeypatch.setattr("quipu._workers.breaker.monotonic", lambda: now)
     breaker = CircuitBreaker(failure_threshold=2, success_threshold=2, timeout=60, half_open_max_requests=1)
 
     async def throw(error):

@@ -17,9 +17,10 @@ from uuid import uuid4
 
 import install
 import pytest
-import quipu
 from node import ROOT, until
 from prometheus_client import start_http_server
+
+import quipu
 from quipu import compat
 from quipu.compat import _names, _topics, _workflow
 from quipu.testing import Fake

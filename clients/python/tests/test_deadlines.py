@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
-import quipu
 from node import until
+
+import quipu
 from quipu._ticket import ticket_text
 
 TIMEOUT = 0.5
@@ -231,6 +232,6 @@ def test_a_blocking_call_on_a_running_loop_warns_once(caplog):
         for _ in range(2):
             quipu.Bus("test").publish_many([])
 
-    quipu._io.warn_of_blocked_loop.cache_clear()
+    quipu._calls.io.warn_of_blocked_loop.cache_clear()
     asyncio.run(main())
     assert sum("stalls the running event loop" in it for it in caplog.messages) == 1

@@ -7,10 +7,11 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-import quipu
 from pydantic import BaseModel, Field
-from quipu._event import read_meta, read_value, to_json
-from quipu._http import Node
+
+import quipu
+from quipu._calls.http import Node
+from quipu._events.event import read_meta, read_value, to_json
 
 pytestmark = pytest.mark.quick
 

@@ -173,8 +173,8 @@ def test_a_redelivered_event_starts_and_signals_once(cluster, bus, topic):
 
 
 def test_an_operator_finds_and_repairs_paused_instances(bus, monkeypatch):
-    monkeypatch.setattr("quipu._selection.LIST_PAGE", 1)
-    monkeypatch.setattr("quipu._selection.BULK_PAGE", 1)
+    monkeypatch.setattr("quipu._flows.selection.LIST_PAGE", 1)
+    monkeypatch.setattr("quipu._flows.selection.BULK_PAGE", 1)
     flow = bus.flow("repair", list[str], result="outputs.pay")
     is_repaired = threading.Event()
     released = []
@@ -293,7 +293,7 @@ def release(name, input_type, attempts):
 
 
 def test_an_old_worker_undoes_neither_a_new_version_nor_its_instances(cluster, caplog, monkeypatch):
-    monkeypatch.setattr("quipu._action.OTHER_VERSION_PAUSE", 0.1)
+    monkeypatch.setattr("quipu._flows.action.OTHER_VERSION_PAUSE", 0.1)
     old_bus, old = release("releases", int, attempts=1)
     new_bus, new = release("releases", str, attempts=2)
     with old_bus.running():

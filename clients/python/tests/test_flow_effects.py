@@ -11,8 +11,8 @@ import pytest
 from node import WAIT, until
 
 from quipu import CircuitBreakerOpenError, Defer, QuipuError, Reject, Retry
-from quipu._flow_source import report_of
-from quipu._job import Kind, Outcome
+from quipu._flows.source import report_of
+from quipu._workers.job import Kind, Outcome
 
 QUICK = (0.01, 0.01)
 

@@ -9,9 +9,10 @@ from urllib.parse import urlencode
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-import quipu
 from node import ROOT, until
 from prometheus_client import REGISTRY, Counter, start_http_server
+
+import quipu
 from quipu import _metrics
 
 FAMILIES = [it._metric for it in vars(_metrics).values() if isinstance(it, _metrics._Family)]

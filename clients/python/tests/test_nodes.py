@@ -4,11 +4,12 @@ import asyncio
 import json
 
 import pytest
+
 from quipu import Bus, PublishError, QuipuError
+from quipu._calls.http import Node, UntrustedError
+from quipu._calls.io import spawn
+from quipu._calls.nodes import Failover
 from quipu._errors import unreachable
-from quipu._http import Node, UntrustedError
-from quipu._io import spawn
-from quipu._nodes import Failover
 
 pytestmark = pytest.mark.quick
 
@@ -114,7 +115,7 @@ def test_a_cancelled_call_leaves_a_shared_request_unless_that_is_sent(monkeypatc
         is_cancelled.set()
         return await calls[2]
 
-    monkeypatch.setattr("quipu._lane.REQUESTS_MAX", 1)
+    monkeypatch.setattr("quipu._events.lane.REQUESTS_MAX", 1)
     monkeypatch.setattr(Node, "send", respond)
     assert spawn(main()).result(60).offset == 2
     assert requests == [[0], expected]

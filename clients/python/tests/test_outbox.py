@@ -9,14 +9,15 @@ from functools import partial
 import asyncpg
 import psycopg
 import pytest
-import quipu
 import sqlalchemy
 from django.conf import settings
 from django.db import connection, connections, transaction
 from node import ROOT, until
-from quipu._outbox import ASYNC, BLOCKING, kind_of
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as alchemy
+
+import quipu
+from quipu._events.outbox import ASYNC, BLOCKING, kind_of
 
 # It cannot reach a node.
 offline = quipu.Bus("shop", url="http://127.0.0.1:1")

@@ -9,13 +9,14 @@ from datetime import date
 from uuid import UUID
 
 import pytest
+
 import quipu
 from quipu import Message, PublishError, QuipuError
+from quipu._calls.http import Node
+from quipu._calls.nodes import route
 from quipu._errors import unreachable
-from quipu._event import read_meta, read_value
-from quipu._http import Node
-from quipu._ids import Cause, handled, reply_id
-from quipu._nodes import route
+from quipu._events.event import read_meta, read_value
+from quipu._events.ids import Cause, handled, reply_id
 from quipu._time import Deadline
 
 

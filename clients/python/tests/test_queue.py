@@ -12,7 +12,7 @@ import pytest
 from node import WAIT, until
 
 from quipu import Bus, CircuitBreakerOpenError, Defer, Message, Meta, Reject, Retry, event
-from quipu._nodes import route
+from quipu._calls.nodes import route
 
 
 @event(topic="parcels")

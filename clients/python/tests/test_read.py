@@ -10,10 +10,11 @@ from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
-import quipu
 from node import ROOT, WAIT, until
+
+import quipu
 from quipu import Message, PositionLost, QuipuError
-from quipu._io import spawn
+from quipu._calls.io import spawn
 
 
 @quipu.event(topic="admissions")
@@ -101,7 +102,7 @@ def test_an_overtaken_position_is_an_error(cluster, bus, topic, cause):
 
 
 def test_a_follower_gets_a_new_topic_and_an_added_partition_from_their_start(cluster, bus, topic, caplog, monkeypatch):
-    monkeypatch.setattr("quipu._read.FOLLOW_WAIT", 0.5)
+    monkeypatch.setattr("quipu._events.read.FOLLOW_WAIT", 0.5)
     with following(bus, topic, start="latest") as seen:
         until("the warning", lambda: "UNKNOWN_TOPIC" in caplog.text)
         cluster.create_topic(topic, 1)
@@ -114,7 +115,7 @@ def test_a_follower_gets_a_new_topic_and_an_added_partition_from_their_start(clu
 
 
 def test_a_follower_outlasts_an_outage_and_continues_without_its_node(cluster, bus, topic, caplog, monkeypatch):
-    monkeypatch.setattr("quipu._read.FOLLOW_WAIT", 0.5)
+    monkeypatch.setattr("quipu._events.read.FOLLOW_WAIT", 0.5)
     store = bus.store(topic)
     store.append("a", [Message(1, type="Counted")], expected=0)
 

@@ -4,7 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from quipu._ids import DerivedIds, reply_id
+
+from quipu._events.ids import DerivedIds, reply_id
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/formats/envelope.md"
 

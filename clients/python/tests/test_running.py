@@ -10,8 +10,8 @@ import pytest
 from node import WAIT, until
 
 from quipu import Bus, Message, Meta, QuipuError
-from quipu._job import DONE, Job, Lock
-from quipu._locks import LockAhead
+from quipu._workers.job import DONE, Job, Lock
+from quipu._workers.locks import LockAhead
 
 NOWHERE = "127.0.0.1:1"
 
@@ -233,7 +233,7 @@ def test_a_thread_that_has_lost_its_lock_does_not_meet_its_next_delivery(cluster
     async def renew_nothing(*_):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("quipu._deliveries.Deliveries.renew", renew_nothing)
+    monkeypatch.setattr("quipu._queues.deliveries.Deliveries.renew", renew_nothing)
     bus.publish(0, topic=topic)
     with bus.running():
         until("the deferral", lambda: "has not ended" in caplog.text)
@@ -302,8 +302,8 @@ def test_a_lifespan_starts_and_ends_during_an_outage(cluster, bus, topic, monkey
             await eventually("the next outage", lambda: not bus.is_healthy)
 
     bus.publish(1, topic=topic)
-    monkeypatch.setattr("quipu._running.DECLARE_WAIT", 0.3)
-    monkeypatch.setattr("quipu._worker.POLL_WAIT", 0.3)
+    monkeypatch.setattr("quipu._workers.running.DECLARE_WAIT", 0.3)
+    monkeypatch.setattr("quipu._workers.worker.POLL_WAIT", 0.3)
     with monkeypatch.context() as outage:
         outage.setenv("QUIPU_URL", NOWHERE)
         asyncio.run(application(outage))

@@ -8,12 +8,13 @@ from decimal import Decimal
 from typing import Any, ClassVar
 
 import pytest
-import quipu
 from node import WAIT, until
 from pydantic import BaseModel
+
+import quipu
 from quipu import Conflict, Message, QuipuError
-from quipu._aggregate import snapshot_tag
-from quipu._snapshot import decode_state, encode_state
+from quipu._stores.aggregate import snapshot_tag
+from quipu._stores.snapshot import decode_state, encode_state
 
 # The revisions that `Balance` and `Fees` have applied.
 applied = []
@@ -53,7 +54,7 @@ class Fees(BaseModel, frozen=True):
 
 @pytest.fixture
 def store(bus, topic, monkeypatch):
-    monkeypatch.setattr("quipu._aggregate.SNAPSHOT_WAIT", WAIT)
+    monkeypatch.setattr("quipu._stores.aggregate.SNAPSHOT_WAIT", WAIT)
     return bus.store(topic)
 
 
@@ -178,7 +179,7 @@ def test_a_load_starts_at_a_snapshot_only_if_it_is_valid(cluster, bus, store, mo
 
 
 def test_a_slow_snapshot_is_saved_after_the_load_has_returned(store, monkeypatch):
-    monkeypatch.setattr("quipu._aggregate.SNAPSHOT_WAIT", 0.001)
+    monkeypatch.setattr("quipu._stores.aggregate.SNAPSHOT_WAIT", 0.001)
     store.append("a", [Paid(1)] * 100, expected=0)
     assert fold(store, Balance) == (100, 100)
     assert until("the snapshot", lambda: store.snapshot("a")).state == {"total": 100}

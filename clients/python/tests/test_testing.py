@@ -8,9 +8,10 @@ import threading
 from dataclasses import dataclass
 
 import pytest
+
 import quipu
 from quipu import Message, Meta, compat
-from quipu._nodes import Nodes
+from quipu._calls.nodes import Nodes
 from quipu.testing import Fake, dev_node
 
 

@@ -2,8 +2,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from node import ROOT, until
+
 from quipu import Message, QuipuError
-from quipu._nodes import route
+from quipu._calls.nodes import route
 from quipu._ticket import ticket_headers, ticket_text
 
 
@@ -40,7 +41,7 @@ def test_an_event_with_an_unknown_outcome_is_cancelled(bus, topic, wait_for_dela
     lose_response()
     with monkeypatch.context() as patch, pytest.raises(QuipuError) as raised:
         # No time is left for a second attempt.
-        patch.setattr("quipu._nodes.FIRST_PAUSE", 60)
+        patch.setattr("quipu._calls.nodes.FIRST_PAUSE", 60)
         bus.publish({}, topic=topic, key="ana", after=3600)
     assert raised.value.effect == "unknown"
     wait_for_delayed(1)

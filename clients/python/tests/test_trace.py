@@ -5,6 +5,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+
 import quipu
 from quipu import _trace
 from quipu.testing import Fake

@@ -5,11 +5,12 @@ import json
 import sys
 import time
 
-import quipu
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+import quipu
 
 exporter = InMemorySpanExporter()
 provider = TracerProvider()

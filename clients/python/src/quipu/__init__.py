@@ -1,23 +1,23 @@
 """Publishes and handles the events of a Quipu cluster, through its HTTP API. Start with `Bus`."""
 
-from ._breaker import CircuitBreaker, CircuitBreakerOpenError
 from ._bus import AsyncBus, Bus
-from ._envelope import Message
 from ._errors import DecodeError, Defer, QuipuError, Reject, Retry
-from ._event import Meta, event
-from ._flow import Flow
-from ._flow_calls import AsyncFlow
-from ._instance import BulkResult, FlowState, Instance, InstanceSummary, StepStatus, Wait
-from ._publish import Published, PublishError
-from ._queue import Queue
-from ._read import Page, PositionLost, StreamDeleted
-from ._running import Running
-from ._selection import AsyncInstances, Instances
-from ._snapshot import Snapshot
-from ._store import Appended, AsyncStore, Store
-from ._stream import Conflict
-from ._task import Signal, Step, Task
+from ._events.envelope import Message
+from ._events.event import Meta, event
+from ._events.publish import Published, PublishError
+from ._events.read import Page, PositionLost, StreamDeleted
+from ._flows.calls import AsyncFlow
+from ._flows.flow import Flow
+from ._flows.instance import BulkResult, FlowState, Instance, InstanceSummary, StepStatus, Wait
+from ._flows.selection import AsyncInstances, Instances
+from ._flows.task import Signal, Step, Task
+from ._queues.queue import Queue
+from ._stores.snapshot import Snapshot
+from ._stores.store import Appended, AsyncStore, Store
+from ._stores.stream import Conflict
 from ._ticket import Ticket
+from ._workers.breaker import CircuitBreaker, CircuitBreakerOpenError
+from ._workers.running import Running
 
 __all__ = [
     "Appended",

@@ -9,23 +9,24 @@ from typing import Any, Literal, TypeVar, overload
 
 from pydantic import BaseModel
 
-from . import _metrics, _outbox
-from ._definition import Definition, checked_name, span
-from ._envelope import Message, Name, Record, attribute, enveloped
+from . import _metrics
+from ._calls.io import blocking, blocking_iterator
+from ._calls.nodes import Nodes, route
 from ._errors import QuipuError
-from ._event import Meta
-from ._flow import Flow, Input
-from ._io import blocking, blocking_iterator
-from ._nodes import Nodes, route
-from ._publish import Published, Publisher, all_confirmed
-from ._queue import Order, Queue, Settings, UnknownTypes
-from ._read import E, Page, Reader, Selection, Start
-from ._registry import Registry
-from ._running import CONCURRENCY, LocalWorker, Running, are_healthy, run_worker
-from ._store import Store
+from ._events import outbox as _outbox
+from ._events.envelope import Message, Name, Record, attribute, enveloped
+from ._events.event import Meta
+from ._events.publish import Published, Publisher, all_confirmed
+from ._events.read import E, Page, Reader, Selection, Start
+from ._flows.definition import Definition, checked_name, span
+from ._flows.flow import Flow, Input
+from ._queues.queue import Order, Queue, Settings, UnknownTypes
+from ._stores.store import Store
 from ._ticket import check_ticket
 from ._time import TIMEOUT, Deadline, Duration
-from ._worker import GRACE
+from ._workers.registry import Registry
+from ._workers.running import CONCURRENCY, LocalWorker, Running, are_healthy, run_worker
+from ._workers.worker import GRACE
 
 M = TypeVar("M", bound=Callable[[Meta], Iterator[object]])
 

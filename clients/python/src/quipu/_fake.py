@@ -9,15 +9,15 @@ from typing import Any, Literal, Self, cast
 from unittest.mock import patch
 from urllib.parse import unquote
 
-from . import _outbox
 from ._bus import Bus
-from ._deliveries import VERDICTS
-from ._envelope import Message, Record, enveloped
+from ._calls.nodes import Nodes
 from ._errors import QuipuError
-from ._job import Job, Outcome
-from ._nodes import Nodes
-from ._publish import Published, Publisher
-from ._runner import run_async, run_blocking
+from ._events import outbox as _outbox
+from ._events.envelope import Message, Record, enveloped
+from ._events.publish import Published, Publisher
+from ._queues.deliveries import VERDICTS
+from ._workers.job import Job, Outcome
+from ._workers.runner import run_async, run_blocking
 
 Verdict = Literal["ack", "nack", "reject", "defer"]
 

@@ -1,9 +1,10 @@
 """Both type checkers must reject each line of the function `mistakes`."""
 
-import quipu
-from quipu.testing import Fake
 from shop import Placed, accounts, bus, charge, checkout, confirm, mail
 from shop_domain import Balance, Debited
+
+import quipu
+from quipu.testing import Fake
 
 
 def takes_another_input(debit: Debited, task: quipu.Task) -> None: ...

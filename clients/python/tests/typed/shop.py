@@ -2,13 +2,24 @@
 
 from collections.abc import Iterator
 
-import quipu
 from fastapi import FastAPI
 from psycopg import Connection
 from pydantic import BaseModel
+from shop_domain import (
+    Balance,
+    Debited,
+    Reminder,
+    add_totals,
+    bank,
+    load_position,
+    recognise,
+    save_position,
+    send_mail,
+    use_tenant,
+)
+
+import quipu
 from quipu.testing import Fake
-from shop_domain import Balance, Debited, Reminder
-from shop_domain import add_totals, bank, load_position, recognise, save_position, send_mail, use_tenant
 
 bus = quipu.Bus("shop")
 mail = bus.queue("mail", order="key", max_deliveries=8)

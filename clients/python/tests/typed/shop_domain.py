@@ -6,8 +6,9 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-import quipu
 from psycopg import Connection
+
+import quipu
 
 tenant: ContextVar[str | None] = ContextVar("tenant")
 

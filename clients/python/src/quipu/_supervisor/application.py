@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-from .. import _django
 from .._bus import Bus
 from .._errors import log
-from .._running import supervised
+from .._workers import django
+from .._workers.running import supervised
 from .options import UsageError
 
 LOG_FORMAT = "%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
@@ -22,7 +22,7 @@ def load(target: str, log_level: str) -> Bus:
     location, _, variable = target.partition(":")
     sys.path.insert(0, os.getcwd())
     module = import_file(Path(location).absolute()) if location.endswith(".py") else import_module(location)
-    _django.set_up()  # The module may have named the settings itself.
+    django.set_up()  # The module may have named the settings itself.
     configure_logging(log_level)
     return find_bus(module, variable)
 
@@ -31,7 +31,7 @@ def import_module(name: str) -> ModuleType:
     if not all(name.split(".")):
         raise UsageError(f"{name!r} is not a module or a file: write it as shop.tasks or shop/tasks.py")
 
-    _django.set_up()
+    django.set_up()
     try:
         if (spec := importlib.util.find_spec(name)) and spec.origin:
             sys.argv = [spec.origin]  # As under `python -m`. `quipu.compat` names its queue after the program.
@@ -48,7 +48,7 @@ def import_file(path: Path) -> ModuleType:
 
     sys.argv = [str(path)]
     sys.path.insert(0, str(path.parent))
-    _django.set_up()
+    django.set_up()
 
     name = path.stem
     if loaded := sys.modules.get(name):

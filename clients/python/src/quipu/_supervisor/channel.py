@@ -5,7 +5,7 @@ import pickle
 import socket
 from typing import NamedTuple
 
-from .._job import Job, Outcome
+from .._workers.job import Job, Outcome
 
 
 class Ready(NamedTuple):

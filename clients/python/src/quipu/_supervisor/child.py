@@ -13,7 +13,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 from .._errors import log
-from .._job import Job, Kind, Outcome
+from .._workers.job import Job, Kind, Outcome
 from .channel import Channel, End, Ended, Exit, Ready, Start
 
 # The seconds that a handler gets to end, and an idle child to exit, before the kill.

@@ -11,11 +11,11 @@ import sys
 import threading
 from functools import partial
 
-from .._io import on_loop
-from .._job import Job, Outcome
-from .._offloaded import TrackingExecutor
-from .._registry import Registry
-from .._runner import LocalRunner
+from .._calls.io import on_loop
+from .._workers.job import Job, Outcome
+from .._workers.offloaded import TrackingExecutor
+from .._workers.registry import Registry
+from .._workers.runner import LocalRunner
 from . import application, monitoring
 from .channel import Channel, End, Ended, Ready, Start
 

@@ -9,11 +9,11 @@ from concurrent.futures import wait
 from contextlib import nullcontext
 
 from .._bus import Bus
+from .._calls.io import private_loop, spawn
 from .._errors import QuipuError, log
-from .._io import private_loop, spawn
-from .._job import Source
-from .._running import CONCURRENCY
-from .._worker import Worker
+from .._workers.job import Source
+from .._workers.running import CONCURRENCY
+from .._workers.worker import Worker
 from . import application, monitoring
 from .child import Recipe
 from .options import Options, UsageError, default_processes, parse

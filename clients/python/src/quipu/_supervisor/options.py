@@ -5,8 +5,8 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from .._running import CONCURRENCY, CONCURRENCY_MAX
-from .._worker import GRACE
+from .._workers.running import CONCURRENCY, CONCURRENCY_MAX
+from .._workers.worker import GRACE
 
 DESCRIPTION = """\
 Runs the handlers and saga steps of a quipu.Bus in child processes. This process

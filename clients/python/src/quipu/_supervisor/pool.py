@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from contextlib import ExitStack, suppress
 
 from .._errors import log
-from .._job import Job, Outcome
+from .._workers.job import Job, Outcome
 from . import monitoring
 from .channel import Ready
 from .child import KILL_WAIT, Child, Recipe

@@ -1,0 +1,1 @@
+"""Requests to a cluster, in a blocking and an async form."""

@@ -1,0 +1,1 @@
+"""Typed events, their envelopes, and how they are published and read."""

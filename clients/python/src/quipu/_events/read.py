@@ -1,0 +1,177 @@
+"""Reads a topic or a store in pages, from a position that the caller keeps."""
+
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Generic, Literal
+
+from typing_extensions import TypeVar
+
+from .. import _metrics
+from .._calls.io import sleep
+from .._calls.nodes import Nodes, route
+from .._errors import QuipuError, log
+from .._time import Deadline, Duration, duration, in_seconds, start_point, zoned
+from .event import Meta, declared, event, read_meta, read_value
+
+E = TypeVar("E", default=Any)
+Start = Literal["earliest", "latest"] | int | datetime
+
+PAGE_RECORDS_MAX = 1000
+# How long a node holds the request of a reader that has reached the end, in seconds.
+FOLLOW_WAIT = 10.0
+FOLLOW_RETRY_PAUSE = 1.0
+POSITION_ERRORS = ("OFFSET_OUT_OF_RANGE", "UNKNOWN_TOPIC_ID", "UNKNOWN_TOPIC")
+
+
+class PositionLost(QuipuError):
+    """A read cannot continue without skipping events.
+
+    Retention has deleted events after the position, or the topic was deleted, restored or created again.
+    Discard what was built from the events, and read without `after`.
+    """
+
+
+@event()
+@dataclass(frozen=True)
+class StreamDeleted:
+    """The last event of a deleted stream, whose name is `meta.key`."""
+
+
+@dataclass(frozen=True)
+class Page(Generic[E]):
+    """Up to 1,000 events. Iterating over a page yields each event with its `Meta`.
+
+    Attributes:
+        events: In order within each partition, and so within each stream. It is empty if only the position is new.
+        metas: The `Meta` of each event.
+        position: A text that covers all partitions. Pass it as `after` to continue after this page.
+    """
+
+    events: list[E]
+    metas: list[Meta]
+    position: str
+
+    def __iter__(self) -> Iterator[tuple[E, Meta]]:
+        return zip(self.events, self.metas)
+
+
+class Selection:
+    """The classes that a reader expects. A single undeclared class, or none, stands for all events."""
+
+    def __init__(self, classes: Sequence[Any]) -> None:
+        self._classes = classes or [Any]
+        self._by_name: dict[str | None, Any] = {}
+
+        for cls in classes:
+            if isinstance(cls, str | list | tuple | set):
+                raise TypeError(
+                    f"{cls!r} is not a class: pass each event class as an argument, and a topic as `topic=`"
+                )
+            if kind := declared(cls):
+                if self._by_name.setdefault(kind.name, cls) is not cls:
+                    raise TypeError(f"two classes have the type {kind.name}: pass one that accepts all its versions")
+            elif len(classes) > 1:
+                raise TypeError(f"{cls!r} is one of several classes, so it needs a type: add `@quipu.event`")
+
+    def topic(self) -> str:
+        topics = {kind.topic for kind in map(declared, self._classes) if kind and kind.topic}
+        if len(topics) != 1:
+            raise TypeError(f"a read has one topic, and its classes declare {len(topics)}: pass `topic=`")
+        return topics.pop()
+
+    def class_of(self, meta: Meta) -> Any:
+        """Returns `None` if the event is not selected. A single class also selects the events without a type."""
+        if meta.type in self._by_name:
+            return self._by_name[meta.type]
+
+        first, *others = self._classes
+        if others or first is StreamDeleted:
+            return None
+        if meta.type == StreamDeleted.__name__:
+            # A deletion has no value that a class could validate.
+            return Any if first is Any else None
+        return first if meta.type is None or not declared(first) else None
+
+    def page(self, response: dict[str, Any]) -> Page[Any]:
+        page: Page[Any] = Page([], [], response["after"])
+        for record in response["records"]:
+            meta = read_meta(record)
+            if cls := self.class_of(meta):
+                page.events.append(StreamDeleted() if cls is StreamDeleted else read_value(record, cls))
+                page.metas.append(meta)
+        return page
+
+
+@dataclass(kw_only=True)
+class Reader:
+    """One call of `read`, with its arguments. `after` advances with each page."""
+
+    nodes: Nodes
+    topic: str
+    after: str | None
+    start: Start
+    until: datetime | None
+    follow: bool
+    timeout: Duration
+
+    def __post_init__(self) -> None:
+        if self.follow and self.until is not None:
+            raise ValueError("a read with `follow` has no end: remove `follow` or `until`")
+        if self.after is not None and type(self.after) is not str:
+            raise TypeError(f"`after` is {self.after!r:.100}: pass the `position` of a page, or use `start`")
+
+    async def pages(self, selection: Selection) -> AsyncGenerator[Page[Any], None]:
+        while True:
+            response = await (self._fetch_through_outages() if self.follow else self._fetch())
+            if response["after"] != self.after:
+                self.after = response["after"]
+                page = selection.page(response)
+                _metrics.read(self.nodes.service, self.topic, len(page.events))
+                yield page
+            if not self.follow and not response["has_more"]:
+                return
+
+    async def _fetch_through_outages(self) -> Any:
+        # The first request does not wait, because its retry would resolve "latest" again and skip events.
+        wait = 0 if self.after is None else FOLLOW_WAIT
+        logged = ""
+
+        while True:
+            try:
+                return await self._fetch(wait)
+            except QuipuError as error:
+                # A token can expire during the wait, after its file has been replaced.
+                may_have_new_token = error.code == "CREDENTIAL_EXPIRED" and not logged
+                if is_missing(error):
+                    # All events of the topic will be later than this call.
+                    self.start = "earliest" if self.start == "latest" else self.start
+                elif not (error.is_transient or may_have_new_token):
+                    raise
+                if str(error) != logged:
+                    log.warning("cannot read %s, retrying: %s", self.topic, error)
+                    logged = str(error)
+            await sleep(FOLLOW_RETRY_PAUSE)
+
+    async def _fetch(self, wait: float = 0) -> Any:
+        params = {
+            "after": self.after,
+            "from": start_point(self.start),
+            "until": None if self.until is None else start_point(zoned(self.until, "until")),
+            "wait": duration(wait) if wait else None,
+            "limit": PAGE_RECORDS_MAX,
+            "exact": True,
+        }
+        deadline = Deadline(in_seconds(self.timeout, "timeout") + wait)
+
+        try:
+            return await self.nodes.request("GET", route(self.topic, "records"), deadline, params=params, wait=wait)
+        except QuipuError as error:
+            if self.after is not None and error.code in POSITION_ERRORS:
+                raise PositionLost(error.problem) from None
+            raise
+
+
+def is_missing(error: QuipuError) -> bool:
+    """Whether a topic does not exist, and was not known to have existed."""
+    return error.code == "UNKNOWN_TOPIC" and not isinstance(error, PositionLost)

@@ -1,0 +1,1 @@
+"""Sagas: their definitions, instances and steps."""

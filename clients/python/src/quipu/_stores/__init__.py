@@ -1,0 +1,1 @@
+"""Streams, aggregates and snapshots."""

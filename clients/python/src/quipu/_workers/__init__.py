@@ -1,0 +1,1 @@
+"""Holds the locks of jobs, and runs their handlers. Queues and flows are its sources."""
