@@ -32,7 +32,11 @@ FEE = FeePaid(UUID(int=7), date(2026, 1, 2))
 
 @pytest.fixture
 def stored(api, topic):
-    return lambda: api("GET", route(topic, "records"), params={"exact": True, "limit": 1000})["records"]
+    def read(after=None):
+        page = api("GET", route(topic, "records"), params={"exact": True, "limit": 1000, "after": after})
+        return page["records"] + read(page["after"]) if page["records"] else []
+
+    return read
 
 
 @pytest.fixture

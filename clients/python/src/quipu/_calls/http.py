@@ -121,12 +121,15 @@ class Node:
         raise QuipuError(problem)
 
     def _explain(self, failure: Exception, wire: Wire) -> QuipuError:
+        cause = failure.__cause__
+        if not isinstance(failure, aiohttp.ClientConnectorError):
+            cause = failure
+
         if isinstance(failure, aiohttp.ClientConnectorCertificateError) and not wire.is_sent:
             advice = "QUIPU_TLS_CA must be the node's CA, and QUIPU_URL a host in its certificate"
             detail = f"{self.url}: {failure.certificate_error}: {advice}"
             return UntrustedError({"status": 400, "detail": detail, "effect": "none"})
 
-        cause = failure.__cause__ if isinstance(failure, aiohttp.ClientConnectorError) else failure
         return unreachable(f"{self.url}: {cause}: the node is down, or QUIPU_URL is wrong", is_sent=wire.is_sent)
 
 

@@ -45,7 +45,7 @@ def subscribe(topic: str, callback: Handler | None = None) -> Callable[[H], H]:
         return handler
 
     if callback is not None:
-        register(callback)
+        subscribe(topic)(callback)
     return register
 
 
