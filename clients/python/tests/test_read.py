@@ -201,3 +201,13 @@ def test_a_projection_has_exact_totals_after_ten_kills_and_a_redrive(cluster, bu
         wait_exact()
         projection.assert_running()
         second_copy.assert_running()
+
+
+def test_skipped_records_are_logged_and_shown_in_their_page(monkeypatch, caplog):
+    async def respond(*_, **__):
+        return {"records": [], "after": "next", "has_more": False, "skipped": ["invalid codec"]}
+
+    monkeypatch.setattr("quipu._calls.nodes.Nodes.request", respond)
+    [page] = quipu.Bus("test").read(topic="damaged")
+    assert page.skipped == ["invalid codec"]
+    assert "invalid codec" in caplog.text

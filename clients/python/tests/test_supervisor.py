@@ -166,6 +166,7 @@ def test_a_lost_lock_ends_the_handler(jobs, api, topic):
     receive(api, topic)
     os.kill(jobs.pid, signal.SIGCONT)
     wait_dead(started["pid"])
+    assert "has not ended within 0.1 s" in jobs.process.read("err")
     jobs.process.assert_running()
 
 

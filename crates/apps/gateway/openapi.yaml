@@ -123,6 +123,7 @@ paths:
                   records: { type: array, items: { $ref: "#/components/schemas/Record" } }
                   after: { type: string, description: The token for the next page. }
                   has_more: { type: boolean }
+                  skipped: { type: array, items: { type: string }, description: "For each partition in which the page has passed undecodable batches, the first of them." }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
   /v1/groups/{group}/receive:

@@ -11,7 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
-    Client, Copies, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
+    Client, Copies, Corrupt, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId,
+    framework,
 };
 
 /// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
@@ -79,6 +80,15 @@ pub struct Extent {
     pub id: TopicId,
     pub ranges: BTreeMap<u32, Range<u64>>,
     pub copies: Copies,
+    /// The first undecodable batch that [`Self::take`] has met in each partition.
+    pub undecodable: BTreeMap<u32, Arc<Corrupt>>,
+}
+
+/// The result of one read of a partition.
+struct Portion {
+    records: Vec<Record>,
+    next_offset: u64,
+    first_undecodable: Option<Arc<Corrupt>>,
 }
 
 impl Extent {
@@ -107,6 +117,7 @@ impl Extent {
             id: metadata.id,
             ranges: ranges.collect(),
             copies: Copies::None,
+            undecodable: BTreeMap::new(),
         })
     }
 
@@ -136,6 +147,14 @@ impl Extent {
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Describes the batches of `undecodable` that are before the extent.
+    pub fn skipped(&self) -> Vec<String> {
+        let passed = self.undecodable.values().filter(|batch| {
+            self.ranges.get(&batch.partition).is_some_and(|range| batch.offset < range.start)
+        });
+        passed.map(ToString::to_string).collect()
     }
 
     /// The offsets of a position. They may be outside the extent.
@@ -249,9 +268,12 @@ impl Extent {
         let hash = (sum.wrapping_mul(HASH_MULTIPLIER) >> 48) as usize;
         let (partition, range) = &unread[hash % unread.len()];
 
-        let (records, next_offset) = self.read(*partition, range.clone(), count).await?;
-        self.ranges.insert(*partition, next_offset..range.end);
-        Ok(records)
+        let portion = self.portion(*partition, range.clone(), count).await?;
+        self.ranges.insert(*partition, portion.next_offset..range.end);
+        if let Some(batch) = portion.first_undecodable {
+            self.undecodable.entry(*partition).or_insert(batch);
+        }
+        Ok(portion.records)
     }
 
     /// Reads up to `count` records or [`READ_BYTES_MAX`]. Also returns the next offset to read.
@@ -261,6 +283,11 @@ impl Extent {
         range: Range<u64>,
         count: usize,
     ) -> Result<(Vec<Record>, u64)> {
+        let portion = self.portion(partition, range, count).await?;
+        Ok((portion.records, portion.next_offset))
+    }
+
+    async fn portion(&self, partition: u32, range: Range<u64>, count: usize) -> Result<Portion> {
         let wanted_count = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
         let builder = self
             .client
@@ -276,21 +303,25 @@ impl Extent {
         framework::check_topic(&self.client, &self.topic, self.id).await?;
 
         let mut records = Vec::new();
+        let mut first_undecodable: Option<Arc<Corrupt>> = None;
         let mut bytes = 0;
         while let Some(record) = reader.next().await {
             let record = match record {
                 // The reader has logged and counted the records that it skips.
-                Err(Error::Undecodable(_)) => continue,
+                Err(Error::Undecodable(batch)) => {
+                    first_undecodable.get_or_insert(batch);
+                    continue;
+                }
                 record => record?,
             };
             bytes += size(&record);
             let next_offset = record.offset + 1;
             records.push(record);
             if records.len() >= count || bytes >= READ_BYTES_MAX {
-                return Ok((records, next_offset));
+                return Ok(Portion { records, next_offset, first_undecodable });
             }
         }
-        Ok((records, range.end))
+        Ok(Portion { records, next_offset: range.end, first_undecodable })
     }
 }
 

@@ -38,7 +38,7 @@ class PrivateLoop(asyncio.SelectorEventLoop):
         def look_up() -> None:
             try:
                 addresses.set_result(socket.getaddrinfo(host, port, **options))
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001
                 addresses.set_exception(error)
 
         threading.Thread(target=look_up, name="quipu-dns", daemon=True).start()

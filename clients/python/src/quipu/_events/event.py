@@ -56,7 +56,7 @@ def event(
         fields = field_names(cls)
         if key is not None and key not in fields:
             raise ValueError(f"{cls.__name__} has no field {key!r} for its key: use one of {fields}")
-        setattr(cls, "__quipu_event__", EventType(name or cls.__name__, topic, key, version))
+        setattr(cls, "__quipu_event__", EventType(name or cls.__name__, topic, key, version))  # noqa: B010
         known_types.add(name or cls.__name__)
         return cls
 

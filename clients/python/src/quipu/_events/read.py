@@ -1,7 +1,7 @@
 """Reads a topic or a store in pages, from a position that the caller keeps."""
 
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Generic, Literal
 
@@ -46,11 +46,14 @@ class Page(Generic[E]):
         events: In order within each partition, and so within each stream. It is empty if only the position is new.
         metas: The `Meta` of each event.
         position: A text that covers all partitions. Pass it as `after` to continue after this page.
+        skipped: Where and why the position has passed records that no client can decode, such as a batch with
+            invalid compression. Each text is also logged as an error. To stop there, do not store the position.
     """
 
     events: list[E]
     metas: list[Meta]
     position: str
+    skipped: list[str] = field(default_factory=list[str])
 
     def __iter__(self) -> Iterator[tuple[E, Meta]]:
         return zip(self.events, self.metas)
@@ -94,7 +97,7 @@ class Selection:
         return first if meta.type is None or not declared(first) else None
 
     def page(self, response: dict[str, Any]) -> Page[Any]:
-        page: Page[Any] = Page([], [], response["after"])
+        page: Page[Any] = Page([], [], response["after"], response.get("skipped", []))
         for record in response["records"]:
             meta = read_meta(record)
             if cls := self.class_of(meta):
@@ -127,6 +130,8 @@ class Reader:
             if response["after"] != self.after:
                 self.after = response["after"]
                 page = selection.page(response)
+                for reason in page.skipped:
+                    log.error("the read of %s skips records: %s", self.topic, reason)
                 _metrics.read(self.nodes.service, self.topic, len(page.events))
                 yield page
             if not self.follow and not response["has_more"]:

@@ -126,7 +126,7 @@ async def restore(stream: Stream, aggregate: Aggregate, limit: int | None) -> tu
         found = await find_snapshot(replace(stream, deadline=Deadline(snapshot_wait(stream))), aggregate.tag)
         if found and (limit is None or found.revision <= limit):
             return decode_state(found.state, aggregate.cls), found.revision
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001
         log.warning("reading all events of %s, because no snapshot is usable: %s", stream, error)
     return None
 
@@ -135,14 +135,14 @@ async def take_snapshot(stream: Stream, state: object, cls: Any, tag: str, last:
     """Waits briefly, so that a short program saves it too. A slow append continues in the background."""
     try:
         value = encode_state(state, cls)
-    except Exception as error:
+    except Exception as error:  # noqa: BLE001
         log.warning("cannot take a snapshot of %s: %s", stream, error)
         return
 
     async def save() -> None:
         try:
             await append_snapshot(replace(stream, deadline=Deadline(TIMEOUT)), value, tag, last)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001
             log.warning("cannot save a snapshot of %s: %s", stream, error)
 
     async def wait(saving: Future[None]) -> None:

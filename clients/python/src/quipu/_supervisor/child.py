@@ -18,6 +18,8 @@ from .channel import Channel, End, Ended, Exit, Ready, Start
 
 # The seconds that a handler gets to end, and an idle child to exit, before the kill.
 KILL_WAIT = 5
+# The same after a lost lock. It only spares the neighbours of a coroutine that ends when it is cancelled.
+CANCEL_WAIT = 0.1
 # The seconds that a child gets to print its stacks.
 STACKS_WAIT = 0.2
 # The seconds for reading the last outcomes of a dead child, whose socket a detached fork may keep open.
@@ -107,12 +109,17 @@ class Child:
             self.retire()
         return call.outcome
 
-    def end(self, job: Job) -> None:
-        for number, call in self.calls.items():
-            if call.job is job and number not in self._kill_timers:
-                self._channel.send(End(number))
-                reason = f"the handler of {job.name} has not ended"
-                self._kill_timers[number] = self._loop.call_later(KILL_WAIT, self._kill, reason)
+    def end(self, job: Job, seconds: float = KILL_WAIT) -> None:
+        """Cancels the job, and kills the child if it still runs after `seconds`. A later call replaces that time."""
+        number = next((number for number, call in self.calls.items() if call.job is job), None)
+        if number is None:
+            return
+
+        if timer := self._kill_timers.get(number):
+            timer.cancel()
+        else:
+            self._channel.send(End(number))
+        self._kill_timers[number] = self._loop.call_later(seconds, self._kill, f"the handler of {job.name}", seconds)
 
     def retire(self) -> None:
         """Lets the child exit after its last job."""
@@ -123,7 +130,7 @@ class Child:
         self._is_doomed = True
         if self.is_ready:
             self._channel.send(Exit())
-            self._loop.call_later(KILL_WAIT, self._kill, "a thread or an exit function has not ended")
+            self._loop.call_later(KILL_WAIT, self._kill, "a thread or an exit function", KILL_WAIT)
         else:
             self._process.kill()
 
@@ -187,10 +194,10 @@ class Child:
         if self.retired.is_set():
             self.retire()
 
-    def _kill(self, reason: str) -> None:
+    def _kill(self, culprit: str, seconds: float) -> None:
         if self._process.returncode is not None:
             return
-        log.warning("killing %s, because %s within %d s; its stacks follow", self, reason, KILL_WAIT)
+        log.warning("killing %s, because %s has not ended within %g s; its stacks follow", self, culprit, seconds)
         for timer in self._kill_timers.values():
             timer.cancel()
         if neighbours := self.calls.keys() - self._kill_timers.keys():

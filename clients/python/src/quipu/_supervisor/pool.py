@@ -10,7 +10,7 @@ from .._errors import log
 from .._workers.job import Job, Outcome
 from . import monitoring
 from .channel import Ready
-from .child import KILL_WAIT, Child, Recipe
+from .child import CANCEL_WAIT, KILL_WAIT, Child, Recipe
 
 # The seconds before a crashed child is replaced. They double while children crash without finishing a job.
 PAUSE_MIN = 0.1
@@ -53,6 +53,10 @@ class Pool:
     def end(self, job: Job) -> None:
         for child in self._children:
             child.end(job)
+
+    def kill(self, job: Job) -> None:
+        for child in self._children:
+            child.end(job, CANCEL_WAIT)
 
     def stop(self) -> None:
         """Starts no more children. Each child exits after its last job."""

@@ -125,3 +125,7 @@ class Runner(Protocol):
     def end(self, job: Job) -> None:
         """Ends a job if that is possible. Its outcome is then `interrupted`."""
         ...
+
+    def kill(self, job: Job) -> None:
+        """Follows `end` if the job gets no time for its cleanup, because another worker may have it."""
+        ...

@@ -82,16 +82,21 @@ class Lease:
         self._renewal = self._loop.create_task(self._keep())
 
     async def _keep(self) -> None:
+        expires_at = self._loop.time() + self.lock.seconds - self._interval
         while True:
+            sent_at = self._loop.time()
             # A worker that reaches no node must assume that another worker gets the job.
-            expiry = self._loop.call_later(self.lock.seconds - self._interval, self._lose, "no renewal succeeded")
+            expiry = self._loop.call_at(expires_at, self._lose, "no renewal succeeded")
             try:
                 await self._renew()
             except QuipuError as error:
                 return self._lose(error)
             finally:
                 expiry.cancel()
-            await asyncio.sleep(self._interval)
+
+            # The lock time starts before the renewal's commit, which may be slow.
+            expires_at = sent_at + self.lock.seconds
+            await asyncio.sleep(sent_at + self._interval - self._loop.time())
 
     async def _renew(self) -> None:
         while True:
@@ -117,7 +122,7 @@ class Locks:
 
         self._runner = runner
         self._on_change = on_change
-        self._waiting: deque[Lease] = deque()  # They are all from the latest receive.
+        self._waiting: deque[Lease] = deque()
         self._start_timer: asyncio.TimerHandle | None = None
         self._ahead: dict[Source, LockAhead] = {}
         self._settling_max = SETTLING_MAX
@@ -136,7 +141,7 @@ class Locks:
     def add(self, source: Source, locks: list[Lock]) -> None:
         self._ahead[source] = LockAhead(locks)
         self._settling_max = SETTLING_MAX + 2 * len(locks)
-        running_names = {it.lock.job.name for it in self.running}
+        running = {it.lock.job.name: it for it in self.running if it.source is source}
         # A crash must not use the last delivery of a job that has not started. The next receive locks none ahead.
         is_too_many = source.ahead_max and len(locks) > self._runner.free and any(it.is_last for it in locks)
 
@@ -145,8 +150,9 @@ class Locks:
             if lock.outcome:
                 self._ahead[source].note(0, lock.outcome)
                 self._settle(lease, lock.outcome)
-            elif lock.job.name in running_names:
+            elif previous := running.get(lock.job.name):
                 log.warning("%s is deferred, because its previous handler has not ended", lock.job.name)
+                self._lose(previous)  # Its renewal may not have noticed that yet.
                 self._settle(lease, replace(NOT_STARTED, pause=lock.seconds))
             elif self._is_closed or is_too_many:
                 self._settle(lease, NOT_STARTED)
@@ -208,6 +214,7 @@ class Locks:
     def _lose(self, lease: Lease) -> None:
         if lease in self.running:
             self._end(lease, LOCK_LOST)
+            self._runner.kill(lease.lock.job)
         else:
             self._give_back(lease)
 

@@ -209,6 +209,9 @@ class LocalRunner:
         if execution := self._executions.get(job):
             self._application.post(execution.cancel)
 
+    def kill(self, job: Job) -> None:
+        """Only a process can be killed."""
+
     def close(self) -> None:
         """Ends each thread when its handler has returned."""
         for _ in range(self._threads):

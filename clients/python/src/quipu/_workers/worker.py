@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from time import monotonic
 
 from .._errors import QuipuError, log
 from .job import Runner, Source
@@ -15,6 +16,8 @@ POLL_WAIT = 10.0
 RECEIVE_WAIT = 0.5
 # How long a receive waits for more slots, because one for many jobs is much cheaper than many for one.
 RECEIVE_LINGER = 0.002
+# How long a receive may be late before the next source gets its turn.
+TURN_TIMEOUT = 0.5
 TEND_INTERVAL = 1.0
 SETTLE_TIMEOUT = 10.0
 FIRST_PAUSE = 0.125
@@ -37,12 +40,15 @@ class Worker:
         self._runner = runner
         self._grace = grace
         self._is_embedded = is_embedded
+        # A receive that waits would keep the free slots from any other source.
+        self._receive_wait = RECEIVE_WAIT if len(sources) == 1 else 0
 
         self._changed = asyncio.Event()
         self._stopping = asyncio.Event()
         self._locks = Locks(runner, self._changed.set)
         self._turn = asyncio.Lock()
-        self._receiving: asyncio.Task[bool] | None = None
+        self._receiving: dict[Source, asyncio.Task[bool]] = {}
+        self._receive_seconds: dict[Source, float] = {}  # Of the previous receive, if that returned jobs.
         self._undeclared = set(sources)
         self._ready: set[Source] = set()
         self._failing: set[Source] = set()
@@ -116,7 +122,8 @@ class Worker:
         is_ready = False
         try:
             if source in self._ready:
-                is_ready = await self._take_turn(source)
+                # The only source stays ready, so an idle worker gets a job in one round trip.
+                is_ready = await self._take_turn(source) or self._receive_wait > 0
             else:
                 is_ready = await source.wait(0 if source in self._failing else POLL_WAIT)
         finally:
@@ -133,14 +140,19 @@ class Worker:
                 await self._until(lambda: len(self._locks.running) <= self._runner.free // 3, RECEIVE_LINGER)
                 count = self._locks.capacity(source)
 
-            # If a stop cancelled the request, its locks would expire, and use deliveries.
-            self._receiving = asyncio.create_task(self._receive(source, count))
-            return await asyncio.shield(self._receiving)
+            # A source whose commits are slow needs a longer turn, or the others would always take its slots.
+            patience = TURN_TIMEOUT + 2 * self._receive_seconds.pop(source, 0)
+            receiving = self._receiving[source] = asyncio.create_task(self._receive(source, count))
+            await asyncio.wait([receiving], timeout=patience)
+
+        # If a stop cancelled the request, its locks would expire, and use deliveries.
+        return await asyncio.shield(receiving)
 
     async def _receive(self, source: Source, count: int) -> bool:
-        # A receive that waits would keep the free slots from the other sources.
-        seconds = RECEIVE_WAIT if len(self._sources) == 1 else 0
-        locks = await source.receive(count, seconds)
+        started = monotonic()
+        locks = await source.receive(count, self._receive_wait)
+        if locks:
+            self._receive_seconds[source] = monotonic() - started
         self._locks.add(source, locks)
         return bool(locks)
 
@@ -160,8 +172,7 @@ class Worker:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_TIMEOUT):
-                if self._receiving:
-                    await asyncio.gather(self._receiving, return_exceptions=True)
+                await asyncio.gather(*self._receiving.values(), return_exceptions=True)
                 await self._until(lambda: not locks.settling)
 
         if locks.settling:

@@ -117,6 +117,8 @@ async fn read_lines(
         } else {
             std::mem::take(&mut fetched)
         };
+        // A page that is full before the last of these records may also pass such a batch.
+        extent.undecodable.clone_from(&extent_after_read.undecodable);
 
         let schemas = decoder.resolve(&records).await;
         for record in &records {

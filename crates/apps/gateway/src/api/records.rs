@@ -20,7 +20,8 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     let mut extent = find_unread(&call, query.one("after")?).await?;
     let lines = loop {
         let lines = page::read(&call, &mut extent, limit, Vec::new()).await?;
-        if !lines.is_empty() || !page::wait_for_more(&call, &extent, deadline).await? {
+        let has_news = !lines.is_empty() || !extent.skipped().is_empty();
+        if has_news || !page::wait_for_more(&call, &extent, deadline).await? {
             break lines;
         }
         extent = find_unread(&call, Some(extent.starts())).await?;
@@ -29,7 +30,13 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     let records = Vec::from_iter(lines.into_iter().map(|line| line.json)).join(",");
     let after = extent.starts();
     let has_more = !extent.is_empty();
-    Ok(json(format!("{{\"records\":[{records}],\"after\":\"{after}\",\"has_more\":{has_more}}}\n")))
+    let skipped = match extent.skipped().as_slice() {
+        [] => String::new(),
+        reasons => format!(",\"skipped\":{}", serde_json::json!(reasons)),
+    };
+    Ok(json(format!(
+        "{{\"records\":[{records}],\"after\":\"{after}\",\"has_more\":{has_more}{skipped}}}\n"
+    )))
 }
 
 /// What the request selects, starting at `after` or else at the parameter `from`.
