@@ -18,6 +18,8 @@ use quipu_worker::{Attempt, DeadLetters, Nack, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
+use crate::http::curl::Curl;
+
 const WAIT: Duration = Duration::from_secs(60);
 
 async fn one_node() -> Result<(Cluster, Client)> {
@@ -216,7 +218,9 @@ async fn send_packed(
 async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> Result<()> {
     const KINDS: [(&str, i32, &[u8]); 3] =
         [("junk", 1, b"junk"), ("nothing", 1, b""), ("a lie", 1_000, b"x")];
-    let (cluster, client) = one_node().await?;
+    let options = ClusterOptions { nodes: 1, ..ClusterOptions::default() };
+    let cluster = Cluster::start_with_http(options).await?;
+    let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new("orders")).await?;
     client.publish(NewRecord::new("orders", "before")).await?;
     let topic: TopicId = client.admin().describe_topic("orders").await?.topic_id.parse()?;
@@ -241,6 +245,13 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
     let output = ended(quipu(&cluster, &args)?.spawn()?).await?;
     ensure!(output.stdout == b"before\nafter\n" && output.status.success(), "{output:?}");
     ensure!(said(&output).matches("skipped: ").count() == 3, "{}", said(&output));
+
+    if !quipu_testkit::skips_without("curl") {
+        let curl = Curl::new(cluster.http_url(1));
+        let page = curl.send("GET", "/v1/topics/orders/records", "").await?.json(200)?;
+        ensure!(page["records"][1]["value"] == "after", "{page}");
+        ensure!(page["skipped"][0].to_string().contains("from offset 1,"), "{page}");
+    }
 
     // A worker records the offset ranges of the undecodable batches as dead letters.
     let is_read = async {
