@@ -109,3 +109,8 @@ def test_an_event_that_cannot_be_decoded_still_has_its_meta():
     ]:
         assert read_meta(stored).offset == 7
         pytest.raises(quipu.DecodeError, read_value, stored, annotation).match("fees/0@7")
+
+
+def test_many_invalid_fields_give_a_short_error():
+    error = pytest.raises(quipu.DecodeError, read_value, record([{}] * 5000), list[Fee]).value
+    assert str(error) == "cannot decode fees/0@7: 5000 validation errors for list[Fee]"

@@ -109,6 +109,12 @@ def test_a_retry_stores_nothing_twice_in_a_store(cluster, bus, store, lose_respo
     assert len(cluster.events(store)) == 3
 
 
+def test_a_missing_topic_is_created_as_a_store_if_the_bus_names_it(bus, topic):
+    store = bus.store(topic)
+    bus.publish(FEE, topic=topic)
+    assert store.append(FEE.permit, [FEE], expected=1).revision == 2
+
+
 def test_a_handler_derives_ids_and_reuses_none_of_a_partly_stored_list(bus, topic):
     token = handled.set(Cause.of("mail", quipu.Meta(id="E-1", topic="orders", type="Placed")))
     try:

@@ -65,9 +65,24 @@ def test_a_read_selects_by_class_and_time_and_continues_at_a_position(bus, topic
     assert events(store.read(until=now - timedelta(days=1))) == []
 
 
-def test_an_invalid_event_is_not_skipped(bus):
+def test_an_invalid_event_is_skipped_only_on_request(bus):
     bus.publish({"ward": None}, topic="admissions", type="Admitted")
     pytest.raises(quipu.DecodeError, events, bus.read(Admitted)).match("admissions")
+
+    bus.publish(Admitted("3"))
+    skipped = []
+    pages = bus.read(Admitted, on_invalid=lambda meta, _: skipped.append(meta.offset))
+    assert [(event, meta.offset) for page in pages for event, meta in page] == [(Admitted("3"), 1)]
+    assert skipped == [0]
+
+
+def test_forged_schema_ids_do_not_keep_a_later_schema_from_being_looked_up(bus, topic):
+    forged = [b"\0" + (9000 + it).to_bytes(4) + b"\xff" for it in range(101)]
+    bus.publish_many([Message(it, headers={"content-type": "application/avro"}) for it in forged], topic=topic)
+
+    errors = []
+    events(bus.read(topic=topic, on_invalid=lambda _, error: errors.append(str(error))))
+    assert "no schema has the id 9100" in errors[-1]
 
 
 @pytest.mark.parametrize("cause", ["trimmed", "added-and-trimmed", "deleted", "created-again", "restored"])

@@ -1,10 +1,13 @@
 """Derived ids. The Rust SDK checks the same vectors."""
 
+import asyncio
 import json
 from pathlib import Path
 
 import pytest
 
+from quipu import Conflict
+from quipu._errors import unreachable
 from quipu._events.ids import DerivedIds, reply_id
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/formats/envelope.md"
@@ -18,9 +21,24 @@ def test_the_vectors_follow_from_the_description():
         assert reply_id(it["position"], [it["group"], *it["handled"], *it["reply"]]) == it["id"]
 
 
-def test_concurrent_calls_get_their_own_ids_and_a_failed_call_uses_none():
+@pytest.mark.parametrize(
+    ("error", "heir"),
+    [
+        (unreachable("lost", is_sent=True), "same"),
+        (unreachable("refused", is_sent=False), "same"),
+        (asyncio.CancelledError(), "same"),
+        (Conflict({"title": "STREAM_CONFLICT", "status": 409}), "other"),
+    ],
+)
+def test_only_a_conflict_leaves_the_id_of_a_failed_call_to_other_content(error, heir):
     ids = DerivedIds("event")
-    with pytest.raises(OSError), ids.reserve("a") as failed:
-        raise OSError
-    with ids.reserve("a") as first, ids.reserve("a") as second:
-        assert failed == first != second
+    with pytest.raises(type(error)), ids.reserve("a", content="same") as failed:
+        raise error
+
+    with (
+        ids.reserve("a", content="other") as other,
+        ids.reserve("a", content="same") as same,
+        ids.reserve("a", content="same") as concurrent,
+    ):
+        assert failed == {"same": same, "other": other}[heir]
+        assert len({other, same, concurrent}) == 3

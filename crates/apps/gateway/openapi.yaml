@@ -77,6 +77,7 @@ paths:
         - $ref: "#/components/parameters/topic"
         - $ref: "#/components/parameters/encode"
         - $ref: "#/components/parameters/create"
+        - { name: store, in: query, schema: { type: boolean, default: false }, description: "Whether the topic that `create` creates is a store." }
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/ticketIsNew"
         - $ref: "#/components/parameters/handledBy"

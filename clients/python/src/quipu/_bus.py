@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from . import _metrics
 from ._calls.io import blocking, blocking_iterator
 from ._calls.nodes import Nodes, route
-from ._errors import QuipuError
+from ._errors import DecodeError, QuipuError
 from ._events import outbox as _outbox
 from ._events.envelope import Message, Name, Record, attribute, enveloped
 from ._events.event import Meta
@@ -36,7 +36,7 @@ class AsyncBus:
 
     def __init__(self, nodes: Nodes, registry: Registry) -> None:
         self._nodes = nodes
-        self._publisher = Publisher(nodes)
+        self._publisher = Publisher(nodes, registry.stores)
         self._registry = registry
 
     async def publish(
@@ -163,6 +163,7 @@ class AsyncBus:
         start: Start = "earliest",
         until: datetime | None = None,
         follow: bool = False,
+        on_invalid: Callable[[Meta, DecodeError], None] | None = None,
         timeout: Duration = TIMEOUT,
     ) -> AsyncGenerator[Page[E], None]:
         """Yields the events of a topic in pages, without a queue. Leaving the loop or cancelling it has no effect.
@@ -178,14 +179,16 @@ class AsyncBus:
             until: The read ends before the first event of each partition that was stored at or after this time.
             follow: Whether to wait for new events, for a missing topic and through outages, which are logged.
                 Otherwise the read ends when it has caught up.
+            on_invalid: Gets the `Meta` and the error of each event that cannot be decoded, for example because
+                its version is newer or its schema unavailable. Unless it raises, the event is skipped.
             timeout: The seconds for each page. With `follow`, a timeout is only logged.
 
         Raises:
             PositionLost: Events after the position were deleted, or the topic was restored or created again.
-            DecodeError: A selected event does not validate. Its page is not yielded.
+            DecodeError: A selected event does not validate, and there is no `on_invalid`. Its page is not yielded.
             QuipuError: For example, `DENIED` or `UNKNOWN_TOPIC`.
         """
-        selection = Selection(classes)
+        selection = Selection(classes, on_invalid)
         name = selection.topic() if topic is None else topic
         reader = Reader(
             nodes=self._nodes, topic=name, after=after, start=start, until=until, follow=follow, timeout=timeout
@@ -248,7 +251,7 @@ class Bus:
     read = blocking_iterator(AsyncBus.read)
 
     def store(self, name: str) -> Store:
-        """Returns the store with this name, without a request. Its first append or queue creates it."""
+        """Returns the store with this name, without a request. Its first append, publish or queue creates it."""
         name = attribute("name", name)
         self._registry.stores.add(name)
         return Store(self._nodes, name)

@@ -57,7 +57,7 @@ class Reject(Exception):
 
     def __init__(self, reason: str = "", *, metadata: Mapping[str, object] | None = None) -> None:
         super().__init__(reason)
-        self.metadata = {name: str(value) for name, value in (metadata or {}).items()}
+        self.metadata = {str(name): str(value) for name, value in (metadata or {}).items()}
 
 
 class Retry(Exception):

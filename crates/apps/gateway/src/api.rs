@@ -62,7 +62,9 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "POST",
         "/v1/topics/{topic}/records",
-        (&["encode", "create", "handled_by", "wait"], |call| Box::pin(publish::records(call))),
+        (&["encode", "create", "store", "handled_by", "wait"], |call| {
+            Box::pin(publish::records(call))
+        }),
     ),
     (
         "GET",
@@ -268,6 +270,14 @@ impl Call {
 
     fn wants_creation(&self) -> Result<bool> {
         Ok(self.exchange.query.one("create")?.unwrap_or(false))
+    }
+
+    fn wants_store(&self) -> Result<bool> {
+        let is_store = self.exchange.query.one("store")?.unwrap_or(false);
+        if is_store && !self.wants_creation()? {
+            return Err(Problem::invalid("store", "it is for a new store: add create=true"));
+        }
+        Ok(is_store)
     }
 
     /// With `create=true`, creates a missing topic, unless a policy sets `auto-create=false`.

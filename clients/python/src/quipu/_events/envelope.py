@@ -105,7 +105,8 @@ def enveloped(messages: Iterable[Message], source: str) -> Generator[list[Record
 def new_record(message: Message, source: str, ids: ExitStack) -> Record:
     topic, key, type_name = target(message)
     value, content_type = encode(message.value)
-    event_id = ids.enter_context(new_id(as_name(message.id, "id"), topic, key, type_name))
+    details = (value, message.headers, message.tenant, message.user, message.after, message.at)
+    event_id = ids.enter_context(new_id(as_name(message.id, "id"), topic, key, type_name, content=details))
 
     headers = envelope(message, event_id, type_name, source)
     headers["content-type"] = content_type

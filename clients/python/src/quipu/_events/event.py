@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Any, TypeVar, cast
 
 import pydantic_core
-from pydantic import BaseModel, TypeAdapter
+from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from .._errors import DecodeError
 
@@ -17,6 +17,7 @@ T = TypeVar("T")
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
+LISTED_ERRORS_MAX = 100
 
 encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 adapters: dict[Any, TypeAdapter[Any]] = {}
@@ -192,7 +193,14 @@ def read_value(record: Mapping[str, Any], annotation: Any) -> Any:
         return adapter(annotation).validate_json(data)
     except ValueError as error:
         position = f"{record['topic']}/{record['partition']}@{record['offset']}"
-        raise DecodeError(f"cannot decode {position}: {error}") from error
+        raise DecodeError(f"cannot decode {position}: {explain(error)}") from error
+
+
+def explain(error: ValueError) -> str:
+    """One event can have millions of invalid fields, and the text of each is far longer than the field."""
+    if isinstance(error, ValidationError) and error.error_count() > LISTED_ERRORS_MAX:
+        return f"{error.error_count()} validation errors for {error.title}"
+    return str(error)
 
 
 def check_envelope(envelope: Mapping[str, Any], event_type: EventType) -> None:

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import NamedTuple
 from uuid import UUID
 
+from .._errors import QuipuError
 from .event import Meta
 
 Text = str | bytes | None
@@ -45,20 +46,28 @@ class DerivedIds:
         self._lock = threading.Lock()
         # For each target, a heap of unused positions. All positions above its largest are unused too.
         self._unused: dict[Sequence[Text], list[int]] = {}
+        # For the hash of each request that has failed, a heap of its positions.
+        self._failed: dict[bytes, list[int]] = {}
 
     @contextmanager
-    def reserve(self, *target: Text) -> Generator[str, None, None]:
-        """Yields the first unused id for a target. A call that fails leaves its id to its repetition."""
+    def reserve(self, *target: Text, content: object) -> Generator[str, None, None]:
+        """Yields the first unused id for a target. A call that fails leaves its id to one with the same content.
+
+        The request may have been stored, by this delivery or by another. A store would then drop any other
+        content with that id. But after a conflict, the caller's new decision replaces the request.
+        """
+        request = hashlib.sha256(repr((target, content)).encode()).digest()
         with self._lock:
             unused = self._unused.setdefault(target, [0])
-            position = heapq.heappop(unused)
+            position = heapq.heappop(self._failed.get(request) or unused)
             if not unused:
                 unused.append(position + 1)
         try:
             yield reply_id(position, [*self._origin, *target])
-        except BaseException:
+        except BaseException as error:
+            is_conflict = isinstance(error, QuipuError) and error.code == "STREAM_CONFLICT"
             with self._lock:
-                heapq.heappush(unused, position)
+                heapq.heappush(unused if is_conflict else self._failed.setdefault(request, []), position)
             raise
 
 
@@ -80,10 +89,10 @@ class Cause(NamedTuple):
 handled: ContextVar[Cause | None] = ContextVar("handled", default=None)
 
 
-def new_id(given: str | None, *target: Text) -> AbstractContextManager[str]:
+def new_id(given: str | None, *target: Text, content: object) -> AbstractContextManager[str]:
     """The id of a request, which is to be sent inside the block."""
     if given is not None:
         return nullcontext(given)
     if cause := handled.get():
-        return cause.ids.reserve(*target)
+        return cause.ids.reserve(*target, content=content)
     return nullcontext(random_id())

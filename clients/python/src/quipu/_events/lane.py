@@ -30,6 +30,7 @@ class Destination(NamedTuple):
 
     nodes: Nodes
     topic: str
+    is_store: bool
     is_json: bool
     is_delayed: bool
     handled_by: str | None
@@ -41,7 +42,7 @@ class Destination(NamedTuple):
             # The wait is a separate request, so that its retries do not store the event again.
             params |= {"handled_by": self.handled_by, "wait": "0s"}
         elif not self.is_delayed:
-            params["create"] = True
+            params |= {"create": True, "store": self.is_store or None}
 
         try:
             response = await self.nodes.request(

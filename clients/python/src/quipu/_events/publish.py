@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import time
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
@@ -122,8 +122,9 @@ class Entry:
 
 
 class Publisher:
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, stores: Container[str]) -> None:
         self._nodes = nodes
+        self._stores = stores
 
     async def send(
         self, records: Sequence[Record], deadline: Deadline, handled_by: str | None = None
@@ -143,11 +144,13 @@ class Publisher:
     async def _send_topic(self, entries: list[Entry], deadline: Deadline, handled_by: str | None) -> None:
         """Makes one request at a time, which keeps the order."""
         topic = entries[0].record.topic
+        is_store = topic in self._stores
 
         def destination_of(entry: Entry) -> Destination:
             record = entry.record
             handled_type = record.headers.get("ce_type") if handled_by else None
-            return Destination(self._nodes, topic, record.is_json, record.ticket is not None, handled_by, handled_type)
+            is_delayed = record.ticket is not None
+            return Destination(self._nodes, topic, is_store, record.is_json, is_delayed, handled_by, handled_type)
 
         started = time.monotonic()
         # Delayed events are delivered by their due times, so they need not interrupt the others.

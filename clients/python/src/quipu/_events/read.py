@@ -1,8 +1,9 @@
 """Reads a topic or a store in pages, from a position that the caller keeps."""
 
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from inspect import iscoroutinefunction
 from typing import Any, Generic, Literal
 
 from typing_extensions import TypeVar
@@ -10,7 +11,7 @@ from typing_extensions import TypeVar
 from .. import _metrics
 from .._calls.io import sleep
 from .._calls.nodes import Nodes, route
-from .._errors import QuipuError, log
+from .._errors import DecodeError, QuipuError, log
 from .._time import Deadline, Duration, duration, in_seconds, start_point, zoned
 from .event import Meta, declared, event, read_meta, read_value
 
@@ -18,6 +19,7 @@ E = TypeVar("E", default=Any)
 Start = Literal["earliest", "latest"] | int | datetime
 
 PAGE_RECORDS_MAX = 1000
+PAGE_SCHEMAS_MAX = 100
 # How long a node holds the request of a reader that has reached the end, in seconds.
 FOLLOW_WAIT = 10.0
 FOLLOW_RETRY_PAUSE = 1.0
@@ -62,7 +64,10 @@ class Page(Generic[E]):
 class Selection:
     """The classes that a reader expects. A single undeclared class, or none, stands for all events."""
 
-    def __init__(self, classes: Sequence[Any]) -> None:
+    def __init__(self, classes: Sequence[Any], on_invalid: Callable[[Meta, DecodeError], None] | None = None) -> None:
+        if on_invalid is not None and (not callable(on_invalid) or iscoroutinefunction(on_invalid)):
+            raise TypeError(f"on_invalid is {on_invalid!r}: pass a function `(meta, error)` that is not async")
+        self._on_invalid = on_invalid
         self._classes = classes or [Any]
         self._by_name: dict[str | None, Any] = {}
 
@@ -101,9 +106,18 @@ class Selection:
         for record in response["records"]:
             meta = read_meta(record)
             if cls := self.class_of(meta):
-                page.events.append(StreamDeleted() if cls is StreamDeleted else read_value(record, cls))
-                page.metas.append(meta)
+                self._add(page, record, meta, cls)
         return page
+
+    def _add(self, page: Page[Any], record: dict[str, Any], meta: Meta, cls: Any) -> None:
+        try:
+            page.events.append(StreamDeleted() if cls is StreamDeleted else read_value(record, cls))
+            page.metas.append(meta)
+        except DecodeError as error:
+            if self._on_invalid is None:
+                error.add_note("to continue after such events, pass `on_invalid` to `read`")
+                raise
+            self._on_invalid(meta, error)
 
 
 @dataclass(kw_only=True)
@@ -159,12 +173,19 @@ class Reader:
             await sleep(FOLLOW_RETRY_PAUSE)
 
     async def _fetch(self, wait: float = 0) -> Any:
+        response = await self._request(wait, PAGE_RECORDS_MAX)
+        # A node loads only some schemas for a page, so other records can make a valid one undecodable.
+        while len(records := response["records"]) > 1 and any(map(is_crowded_out, records)):
+            response = await self._request(wait, min(PAGE_SCHEMAS_MAX, len(records) // 2))
+        return response
+
+    async def _request(self, wait: float, limit: int) -> Any:
         params = {
             "after": self.after,
             "from": start_point(self.start),
             "until": None if self.until is None else start_point(zoned(self.until, "until")),
             "wait": duration(wait) if wait else None,
-            "limit": PAGE_RECORDS_MAX,
+            "limit": limit,
             "exact": True,
         }
         deadline = Deadline(in_seconds(self.timeout, "timeout") + wait)
@@ -175,6 +196,10 @@ class Reader:
             if self.after is not None and error.code in POSITION_ERRORS:
                 raise PositionLost(error.problem) from None
             raise
+
+
+def is_crowded_out(record: dict[str, Any]) -> bool:
+    return "too many schemas" in record.get("schema_error", "")
 
 
 def is_missing(error: QuipuError) -> bool:

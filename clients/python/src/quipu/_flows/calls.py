@@ -84,7 +84,7 @@ class AsyncFlow(Generic[Input]):
             await sleep(POLL_PAUSE_MIN)
 
         given = None if key is None else as_text("key", key)
-        with new_id(given, self._client.name, None, "start", None) as chosen:
+        with new_id(given, self._client.name, None, "start", None, content=body) as chosen:
             try:
                 await self._client.post(deadline, "instances", body=body | {"key": chosen})
             except QuipuError as error:
@@ -189,7 +189,7 @@ class AsyncFlow(Generic[Input]):
     ) -> FlowState | None:
         deadline = Deadline(timeout)
         key = self._key(key)
-        with new_id(id, self._client.name, key, verb, body.get("name")) as request_id:
+        with new_id(id, self._client.name, key, verb, body.get("name"), content=body) as request_id:
             try:
                 sent = await self._client.post(deadline, "instances", key, verb, body=body, request_id=request_id)
             except QuipuError as error:

@@ -80,7 +80,7 @@ class AsyncInstances:
         if not self._filters:
             raise ValueError(f"`{verb}` needs a filter: for all instances, use `where(unfinished=True)`")
 
-        with new_id(id, self._client.name, None, verb, body.get("name")) as request_id:
+        with new_id(id, self._client.name, None, verb, body.get("name"), content=(self._filters, body)) as request_id:
             try:
                 return await self._send_pages(verb, body, request_id, Deadline(timeout))
             except QuipuError as error:

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_args, get_
 from pydantic import ValidationError
 
 from .._errors import DecodeError
-from .._events.event import adapter
+from .._events.event import adapter, explain
 from .._time import Duration
 from .definition import Fields, limits
 
@@ -246,5 +246,5 @@ def decode(what: str, value: object, annotation: type[T]) -> T:
     try:
         decoded: T = adapter(annotation).validate_json(json.dumps(value))
     except ValidationError as error:
-        raise DecodeError(f"{what} is invalid: {error}") from None
+        raise DecodeError(f"{what} is invalid: {explain(error)}") from None
     return decoded

@@ -1,13 +1,13 @@
 """The calls of a store."""
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, TypeVar
 
 from .._calls.io import blocking, blocking_iterator
 from .._calls.nodes import Nodes
-from .._errors import QuipuError
+from .._errors import DecodeError, QuipuError
 from .._events.envelope import Message, Name, as_name, enveloped
 from .._events.event import Meta, declared, read_meta, read_value
 from .._events.read import E, Page, Reader, Selection, Start, is_missing
@@ -124,6 +124,7 @@ class AsyncStore:
         start: Start = "earliest",
         until: datetime | None = None,
         follow: bool = False,
+        on_invalid: Callable[[Meta, DecodeError], None] | None = None,
         timeout: Duration = TIMEOUT,
     ) -> AsyncGenerator[Page[E], None]:
         """Yields the events of all streams in pages. The arguments and errors are those of `Bus.read`.
@@ -135,7 +136,7 @@ class AsyncStore:
             nodes=self._nodes, topic=self.name, after=after, start=start, until=until, follow=follow, timeout=timeout
         )
         try:
-            async for page in reader.pages(Selection(classes)):
+            async for page in reader.pages(Selection(classes, on_invalid)):
                 yield page
         except QuipuError as error:
             if not is_missing(error):

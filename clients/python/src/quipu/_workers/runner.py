@@ -121,8 +121,15 @@ def _outcome_of(job: Job, error: BaseException) -> Outcome:
             log.warning("%s failed: %s", job.name, outcome.error)
             return outcome
         case _:
-            log.warning("%s failed", job.name, exc_info=error)
+            _log_failure(job, error)
             return failure(error)
+
+
+def _log_failure(job: Job, error: BaseException) -> None:
+    try:
+        log.warning("%s failed", job.name, exc_info=error)
+    except Exception:  # noqa: BLE001  # Formatting a traceback runs code of the exception, such as `__getattr__`.
+        log.warning("%s failed: %s: %s", job.name, type(error).__name__, failure(error).error)
 
 
 def _explained(verdict: Reject | Retry) -> Outcome:

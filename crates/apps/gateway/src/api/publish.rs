@@ -132,7 +132,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
 /// Creates the missing topic if the request asks for that. With an `Idempotency-Key` it creates a
 /// store, because only a store can detect a repeated event.
 async fn create_topic(call: &Call) -> Result<()> {
-    let topic = if call.idempotency_key()?.is_some() {
+    let topic = if call.wants_store()? || call.idempotency_key()?.is_some() {
         NewTopic::store(&call.name)
     } else {
         NewTopic::new(&call.name)
@@ -224,6 +224,8 @@ pub(super) async fn records(call: Call) -> Result<Response> {
     let call = Arc::new(call);
     let encoding = encoding(&call.exchange)?;
     let mut handled_by = HandledBy::of(&call)?;
+    // An invalid `store` is an error even if the topic exists.
+    call.wants_store()?;
     if call.wants_creation()? && handled_by.is_none() {
         create_topic_for_lines(&call).await?;
     }

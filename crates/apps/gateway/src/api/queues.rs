@@ -36,10 +36,7 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
     // Invalid settings must not create the topic.
     quipu_types::queue::QueueSettings::parse(&new_queue.settings)
         .and_then(|settings| settings.dead_letter_topic(&call.name))?;
-    let is_store = call.exchange.query.one("store")?.unwrap_or(false);
-    if is_store && !call.wants_creation()? {
-        return Err(Problem::invalid("store", "it is for a new store: add create=true"));
-    }
+    let is_store = call.wants_store()?;
 
     let topic = if is_store { NewTopic::store(&call.name) } else { NewTopic::new(&call.name) };
     call.create_topic(topic).await?;
