@@ -57,6 +57,7 @@ BAD_INPUT = [
     ("is a class", lambda: bus.publish(Fee, topic="fees")),
     ("cannot encode this dict", lambda: bus.publish({"a": object()}, topic="fees")),
     ("cannot encode this Waived", lambda: bus.publish(Waived(7))),
+    ("Waived.permit is None", lambda: bus.publish(Waived(None), key="a")),
     ("not JSON compliant", lambda: bus.publish([math.nan], topic="fees")),
     ("not JSON compliant", lambda: bus.publish(Fee(Amount=math.inf))),
     ("has no topic", lambda: bus.publish_many([FEE] * 1001 + [{}])),

@@ -25,6 +25,18 @@ def db(postgres):
         db.execute("drop table clinic_visit")
 
 
+def test_the_worker_finds_the_tasks_of_django_applications(cluster, bus, topic, tmp_path):
+    (tmp_path / "gym.py").write_text("import quipu\nbus = quipu.Bus('gym')\nINSTALLED_APPS = ['dues']")
+    (tmp_path / "dues").mkdir()
+    handler = f"@bus.queue('q').on(topic={topic!r})\ndef charge(cents: int): print(cents)"
+    (tmp_path / "dues/tasks.py").write_text(f"from gym import bus\n{handler}")
+
+    bus.publish(120, topic=topic)
+    variables = {"DJANGO_SETTINGS_MODULE": "gym", "PYTHONPATH": f"{tmp_path}:{PYTHONPATH}"}
+    worker = cluster.python("-m", "quipu", "gym", "--processes=1", **variables)
+    until("the charge", lambda: "120" in worker.lines())
+
+
 @pytest.mark.parametrize("worker", DJANGO_WORKERS)
 def test_django_survives_a_dropped_connection(cluster, bus, topic, postgres, db, worker):
     def deliveries():

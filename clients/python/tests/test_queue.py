@@ -126,6 +126,16 @@ def test_a_type_without_a_handler_leaves_a_trace(cluster, bus, topic, api, caplo
     assert levels == ["INFO" if setting == "skip" else "WARNING"]
 
 
+def test_a_type_of_the_next_release_waits_for_the_deployment(bus, topic):
+    queue = bus.queue("q")
+
+    @queue.on(topic=topic, type="OldTask")
+    def old(_: Any): ...
+
+    outcome = queue._without_handler(Meta(id="1", topic=topic, type="TaskOfTheNextRelease", source="test"))
+    assert (outcome.kind, outcome.pause) == ("failed", 60)
+
+
 def test_plain_json_has_the_only_type_and_what_may_become_readable_is_retried(cluster, bus, topic, api):
     seen = []
 

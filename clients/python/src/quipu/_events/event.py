@@ -92,7 +92,22 @@ def to_json(value: object) -> bytes:
             plain = pydantic_core.to_jsonable_python(value, by_alias=True, round_trip=True)
     except pydantic_core.PydanticSerializationError as error:
         raise TypeError(f"cannot encode this {cls.__name__} as JSON: {error}") from None
-    return encoder.encode(plain).encode()
+
+    data = encoder.encode(plain).encode()
+    if b"null" in data and declared(cls) and dataclasses.is_dataclass(cls):
+        check_nulls(cls, data)
+    return data
+
+
+def check_nulls(cls: type[Any], data: bytes) -> None:
+    """Pydantic encodes `None` in any field, such as the key of an unsaved row, but no handler could decode it."""
+    try:
+        adapter(cls).validate_json(data)
+    except ValidationError as error:
+        for problem in error.errors():
+            if problem["input"] is None:
+                path = ".".join(map(str, problem["loc"]))
+                raise TypeError(f"{cls.__name__}.{path} is None: pass a value, or add `| None` to its type") from None
 
 
 @dataclass(frozen=True, kw_only=True)

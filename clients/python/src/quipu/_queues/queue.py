@@ -26,6 +26,8 @@ UnknownTypes = Literal["skip", "retry", "reject"]
 
 HANDLER_TIMEOUT = 300.0
 # Publishers choose the names of types, so the number that is remembered as logged has a limit.
+# In seconds. The default pauses would use up all deliveries before a deployment has replaced the workers.
+UNKNOWN_TYPE_PAUSE = 60
 LOGGED_TYPES_MAX = 1000
 TYPE_LENGTH_MAX = 200
 
@@ -236,7 +238,11 @@ class Queue:
         if verdict == "skip":
             _metrics.skipped(self._nodes.service, meta.topic, "unknown-type")
             return DONE
-        return Outcome("failed" if verdict == "retry" else "rejected", reason, "unknown-type")
+        if verdict == "reject":
+            return Outcome("rejected", reason, "unknown-type")
+
+        pause = UNKNOWN_TYPE_PAUSE if self._settings.first_pause is None else None
+        return Outcome("failed", reason, "unknown-type", pause)
 
     def _default_verdict(self, meta: Meta) -> UnknownTypes:
         if "quipu-deleted" in meta.headers:

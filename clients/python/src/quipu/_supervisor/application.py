@@ -23,6 +23,8 @@ def load(target: str, log_level: str) -> Bus:
     sys.path.insert(0, os.getcwd())
     module = import_file(Path(location).absolute()) if location.endswith(".py") else import_module(location)
     django.set_up()  # The module may have named the settings itself.
+    if not location.endswith(".py"):  # A file could be imported again, under its application's name.
+        django.import_tasks()
     configure_logging(log_level)
     return find_bus(module, variable)
 

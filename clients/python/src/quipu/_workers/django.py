@@ -18,6 +18,12 @@ def set_up() -> None:
         import_module("django").setup()
 
 
+def import_tasks() -> None:
+    """Imports the module `tasks` of each installed application that has one."""
+    if is_set_up():
+        import_module("django.utils.module_loading").autodiscover_modules("tasks")
+
+
 def is_set_up() -> bool:
     registry = getattr(sys.modules.get("django.apps"), "apps", None)
     return registry is not None and bool(registry.ready)
