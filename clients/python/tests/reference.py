@@ -81,10 +81,15 @@ def page() -> str:
 def aliases(found: list[Entry]) -> str:
     """The definitions of the private aliases that the signatures mention."""
     mentioned = {name for it in found for name in re.findall(r"\b[A-Z][a-z]\w+", declaration(it))}
-    modules = [it for it in package().members.values() if not it.is_alias and it.is_module]
-    items = [it for module in modules for it in module.members.values() if it.name in mentioned and not it.is_alias]
+    items = [it for it in definitions(package()) if it.name in mentioned]
     types = [it for it in items if it.is_attribute and not isinstance(it.value, griffe.ExprCall)]
     return "\n".join(sorted(f"{it.name} = {it.value}" for it in types))
+
+
+def definitions(module: griffe.Module) -> list[griffe.Object]:
+    """What a module and its submodules define."""
+    own = [it for it in module.members.values() if not it.is_alias]
+    return own + [nested for it in own if it.is_module for nested in definitions(it)]
 
 
 def declaration(entry: Entry) -> str:
