@@ -81,6 +81,7 @@ def page() -> str:
 def aliases(found: list[Entry]) -> str:
     """The definitions of the private aliases that the signatures mention."""
     mentioned = {name for it in found for name in re.findall(r"\b[A-Z][a-z]\w+", declaration(it))}
+    mentioned -= {it.definition.name for it in found}
     items = [it for it in definitions(package()) if it.name in mentioned]
     types = [it for it in items if it.is_attribute and not isinstance(it.value, griffe.ExprCall)]
     return "\n".join(sorted(f"{it.name} = {it.value}" for it in types))
