@@ -117,8 +117,9 @@ pub const fn effect(verb: &Verb) -> &'static str {
              without an output, a step with `on_failure: continue` counts as having had no effect"
         }
         Verb::Undo => {
-            "undoes the steps now, even past the pivot or while an action runs; a step without a \
-             compensation keeps its effect"
+            "undoes the steps now, even past the pivot or while an action runs; without a \
+             compensation, a step in doubt keeps its effect, and a successful pivot stops the undo \
+             until you have undone it by hand"
         }
         Verb::Terminate { .. } => "ends the instance, and leaves the effects of its steps in place",
     }

@@ -196,6 +196,27 @@ fn an_operator_settles_a_pivot_in_doubt() {
 }
 
 #[test]
+fn an_undo_waits_for_an_operator_at_a_pivot_that_has_succeeded() {
+    let flow = "steps:
+- {id: pay, action: pay, compensation: refund}
+- {id: ship, action: ship, pivot: true}
+- {id: mail, action: mail}";
+    let mut world = World::new(flow, &Value::Null);
+    let mail = world.take("mail");
+    world.reject(mail);
+
+    world.send(&Verb::Undo);
+    world.work();
+    assert_eq!(world.progress.state, CompensationFailed);
+    assert!(world.ledger.compensations.is_empty());
+
+    world.send(&Verb::Skip { output: None });
+    world.work();
+    assert_eq!(world.progress.state, Compensated);
+    assert_eq!(world.ledger.compensations, ["pay"]);
+}
+
+#[test]
 fn a_late_pivot_resumes_a_paused_instance_and_reopens_an_undone_one() {
     let mut paused = World::new(ORDER, &Value::Null);
     let ship = paused.take("ship");

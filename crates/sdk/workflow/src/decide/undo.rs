@@ -66,7 +66,7 @@ impl Decision {
             let round = self.progress.steps[index].rounds.len() + 1;
             self.schedule(index, round, FIRST_ATTEMPT, None);
         } else {
-            let error = "the step has a late result, and no compensation".to_owned();
+            let error = "the step has no compensation: undo it by hand, and skip it".to_owned();
             self.emit(FlowEvent::CompensationFailed { step: self.step_id(index), error });
         }
     }

@@ -85,7 +85,7 @@ impl Step {
     }
 
     /// Whether it has an action, and does not say how that is undone.
-    pub(super) const fn lacks_compensation(&self) -> bool {
+    pub(crate) const fn lacks_compensation(&self) -> bool {
         self.action.is_some() && self.compensation.is_none()
     }
 

@@ -67,14 +67,15 @@ impl Progress {
     }
 
     /// The last step with an effect that is not undone. A pivot without a compensation counts if
-    /// its effect became known after the undo had started.
+    /// it has succeeded, or if its effect became known after the undo had started.
     pub(crate) fn next_to_undo(&self) -> Option<usize> {
         let needs_undo = |&index: &usize| {
             let step = &self.steps[index];
-            let is_late_pivot =
-                step.status.is_pivot && step.effect_revision > self.abandoned_revision;
-            step.has_effect()
-                && (is_late_pivot || self.step_definition(index).undo_policy().is_some())
+            let definition = self.step_definition(index);
+            let is_late = step.effect_revision > self.abandoned_revision;
+            let would_remain = definition.lacks_compensation() && !step.is_in_doubt();
+            let needs_operator = step.status.is_pivot && (is_late || would_remain);
+            step.has_effect() && (needs_operator || definition.undo_policy().is_some())
         };
         (0..self.steps.len()).filter(needs_undo).max_by_key(|&it| (self.steps[it].leaf, it))
     }
