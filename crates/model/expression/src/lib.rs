@@ -23,6 +23,8 @@ const TEXT_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of ASCII punctuation marks in an expression. It bounds chains such as `1+1+1`,
 /// which the parser does not limit, and whose tree could overflow the stack when it is dropped.
 const PUNCTUATION_MAX: usize = 1_000;
+/// The parser recurses for each `?:` of a chain, and does not count that as nesting.
+const QUESTION_MARKS_MAX: usize = 64;
 const NODES_MAX: usize = 200;
 /// Maximum nesting depth of an expression. It bounds the stack, because the parser and the
 /// interpreter are recursive.
@@ -79,6 +81,7 @@ impl Expression {
         check_limit(text.len(), TEXT_BYTES_MAX, "bytes")?;
         let marks = text.bytes().filter(u8::is_ascii_punctuation).count();
         check_limit(marks, PUNCTUATION_MAX, "punctuation marks")?;
+        check_limit(text.matches('?').count(), QUESTION_MARKS_MAX, "question marks")?;
 
         let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX);
         let tree = catch_panic(|| {
@@ -335,6 +338,7 @@ mod tests {
             ("[1].map(x, x + x).all(y, y > 0)", "loop"),
             (&format!("{:?} == []", [0; NODES_MAX]), "200 terms"),
             (&" ".repeat(TEXT_BYTES_MAX + 1), "4096 bytes"),
+            (&"true ? 1 : ".repeat(QUESTION_MARKS_MAX + 1), "64 question marks"),
             ("it.other > 1", "no field \"other\""),
             ("it.n", "not bool"),
             ("it.name > 1", "cannot be evaluated"),
