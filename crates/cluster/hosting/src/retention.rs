@@ -110,11 +110,8 @@ async fn execute(local: &Node, shard: &Shard, mut actions: BTreeMap<PartitionId,
     for command in reconcile::send_commands(local, shard, commands).await {
         let partition = command.partition();
         let topic = image.topic_by_id(&partition.topic);
-        let (Some(topic), Some(RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut))) =
-            (topic, actions.get(&partition))
-        else {
-            continue;
-        };
+        let cut = actions.get(&partition).and_then(|action| action.cut());
+        let (Some(topic), Some(cut)) = (topic, cut) else { continue };
 
         tracing::info!(topic = %topic.name, %partition, ?cut, "deleted old records");
         let metrics = local.metrics.topic(topic);
@@ -132,7 +129,7 @@ async fn renew_cancellations(
     let deadline = local.commit_deadline();
     let mut renewals = Vec::new();
     for (&partition, action) in &*actions {
-        if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = action {
+        if let Some(cut) = action.cut() {
             let skips_damage = cut.records_by_size > 0;
             let renewing = local.renew_cancellations(partition, cut.to, skips_damage, deadline);
             renewals.push(async move { (partition, renewing.await) });
@@ -156,7 +153,7 @@ fn renewed_part(
     mut action: RetentionAction,
 ) -> Option<RetentionAction> {
     let handle = shard.partition(partition)?;
-    if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = &mut action {
+    if let Some(cut) = action.cut_mut() {
         let log_start = handle.progress().log_start();
         let end = handle.queues().borrow().unrenewed(log_start..cut.to).start.min(cut.to);
         *cut = cut.below(end, handle.bytes_between(end, cut.to))?;
@@ -194,6 +191,19 @@ enum RetentionAction {
     Seal,
 }
 
+impl RetentionAction {
+    fn cut(mut self) -> Option<Cut> {
+        self.cut_mut().copied()
+    }
+
+    const fn cut_mut(&mut self) -> Option<&mut Cut> {
+        match self {
+            Self::Trim(cut) | Self::TrimUnlessHeld(cut) => Some(cut),
+            Self::Seal => None,
+        }
+    }
+}
+
 /// A trim of a store, before its streams are consulted.
 struct StoreTrim {
     handle: PartitionHandle,
@@ -205,7 +215,7 @@ struct StoreTrim {
 impl StoreTrim {
     async fn checked(self, streams: &StreamFloor) -> Option<(PartitionId, RetentionAction)> {
         let Self { handle, mut action, expired_to } = self;
-        if let RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut) = &mut action {
+        if let Some(cut) = action.cut_mut() {
             *cut = stores::unheld_part(streams, &handle, *cut, expired_to).await?;
         }
         Some((handle.id(), action))
