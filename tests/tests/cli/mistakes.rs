@@ -26,7 +26,7 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
         ("topic create new -c retention-time=1d -c retention-time=2d", 2, "given twice"),
         ("topic list --servers ::1:9340", 2, "as [::1]:9340;"),
         ("group reset new --topic fees --to start -p 0 -p 7 -y", 3, "--partition 7"),
-        ("topic trim fees -p 0 --before 0 -y", 0, "freed in whole segments"),
+        ("topic trim fees -p 0 --before 0 -y", 0, "from their files in the background"),
         ("topic delete missing -y", 3, "there is no topic missing"),
         ("pub missing 1", 3, "--create"),
         ("replay fees --from 9", 1, "--from 9 is above the end 1"),

@@ -129,8 +129,8 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                     admin.delete_records(&name, partition, before).await?
                 };
                 output::note(&format!(
-                    "{name}/{partition} starts at offset {log_start}; disk space is freed in whole \
-                     segments, after the next checkpoint"
+                    "{name}/{partition} starts at offset {log_start}; the nodes remove the earlier \
+                     events from their files in the background"
                 ));
                 match global.output {
                     Format::Json => output::json(&serde_json::json!({ "log_start": log_start })),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quipu_metadata::TopicConfig;
 use quipu_node::Node;
 use quipu_node::metrics::DeletionReason;
-use quipu_partition::{CompactionRule, PartitionHandle};
+use quipu_partition::CompactionRule;
 use quipu_runtime::run_blocking;
 use quipu_shard::Shard;
 use quipu_types::{Offset, TimestampMs};
@@ -25,43 +25,11 @@ pub const KEYS_MAX: usize = 1 << 20;
 pub(crate) async fn run(local: Arc<Node>, damages: Arc<Damages>, shard: Shard, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        reclaim_trimmed(&local, &damages, &shard).await;
         // Tombstones are removed by age, so use the trusted time and not this node's clock alone.
         while let Some(now) = local.trusted_time() {
             let has_more = compact_partitions(&local, &damages, &shard, now).await;
             if !has_more {
                 break;
-            }
-        }
-    }
-}
-
-/// Reclaims the disk space of trimmed records in segments that are only partly trimmed.
-async fn reclaim_trimmed(local: &Node, damages: &Damages, shard: &Shard) {
-    let image = local.image();
-    let partitions = image.served_by(shard.id());
-    let partly_trimmed: Vec<PartitionHandle> = partitions
-        .filter(|(id, topic)| !topic.moves.contains_key(&id.index))
-        .filter_map(|(partition, _)| shard.partition(partition))
-        .filter(PartitionHandle::has_trimmed_prefix)
-        .collect();
-
-    for handle in partly_trimmed {
-        let _guard = damages.rewrite_lock.lock().await;
-        let partition = handle.id();
-        if damages.is_replacing(partition) {
-            continue;
-        }
-        let result = run_blocking(move || handle.shorten())
-            .await
-            .unwrap_or_else(|lost| panic!("shorten {partition}: {lost}"));
-        match result {
-            Ok(0) => {}
-            Ok(bytes) => {
-                tracing::info!(%partition, bytes, "reclaimed the disk space of trimmed records")
-            }
-            Err(error) => {
-                tracing::warn!(%partition, %error, "cannot reclaim the disk space of trimmed records yet");
             }
         }
     }

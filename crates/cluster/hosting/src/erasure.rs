@@ -29,7 +29,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the command that seals a segment is awaited. It may wait behind a backup's pause.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many segments are sealed concurrently.
-const SEALS_MAX: usize = 64;
+pub(crate) const SEALS_MAX: usize = 64;
 /// How many checkpoints run concurrently. Each waits for several flushes in a row.
 const CHECKPOINTS_MAX: usize = 16;
 
@@ -323,7 +323,7 @@ async fn checkpoint(group: &RaftGroup) -> Result<()> {
         .map_err(|error| format!("cannot checkpoint shard {}: {error}", group.shard()))
 }
 
-async fn blocking<T: Send + 'static, E: ToString>(
+pub(crate) async fn blocking<T: Send + 'static, E: ToString>(
     job: impl FnOnce() -> std::result::Result<T, E> + Send + 'static,
 ) -> Result<T> {
     run_blocking(move || job().map_err(|error| error.to_string()))

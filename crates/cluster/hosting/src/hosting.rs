@@ -23,7 +23,7 @@ use crate::host::{Host, OpenShard};
 use crate::oldest::OldestRecords;
 use crate::opening::Opening;
 use crate::retention::stores::{FindFloor, StreamFloor};
-use crate::{compaction, reconcile, replicas, retention};
+use crate::{compaction, reconcile, replicas, retention, trimmed};
 
 /// What [`Hosting`] needs in addition to the node.
 pub struct HostingEnv {
@@ -79,6 +79,8 @@ impl ShardDuty for PartitionDuty {
         }
 
         tasks.spawn("reconcile", OnExit::StopNode, reconcile::run(local(), shard.clone()));
+        let trimmed = trimmed::run(local(), Arc::clone(&damages), shard.clone(), self.interval);
+        tasks.spawn("trimmed", OnExit::StopNode, trimmed);
         let compaction = compaction::run(local(), damages, shard.clone(), self.interval);
         tasks.spawn("compaction", OnExit::StopNode, compaction);
         let streams = Arc::clone(&self.stream_floor);

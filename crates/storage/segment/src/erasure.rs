@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quipu_types::Offset;
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 
@@ -52,6 +53,27 @@ impl Eraser {
     #[must_use]
     pub fn is_rewritable(&self, offset: Offset) -> bool {
         offset < self.log.durable_sealed_end().max(self.log.view().start())
+    }
+
+    /// The log start of the last durable checkpoint. No recovery needs the records below it.
+    #[must_use]
+    pub fn trimmed_end(&self) -> Offset {
+        self.log.durable_log_start()
+    }
+
+    /// Whether a segment still has a record in `from..end`.
+    ///
+    /// # Errors
+    /// As [`Self::find`].
+    pub fn has_record_in(&self, mut from: Offset, end: Offset) -> Result<bool, ReadError> {
+        while from < end {
+            let found = self.find(from, end, |offset, _| offset < end)?;
+            if !found.offsets.is_empty() {
+                return Ok(true);
+            }
+            from = found.next;
+        }
+        Ok(false)
     }
 
     /// Searches some batches of `from..until`. Trimmed records count as long as a file has them.
@@ -154,4 +176,19 @@ impl Eraser {
         }
         Ok(is_clean)
     }
+}
+
+/// A stored batch as a read at `log_start` returns it once the trimmed records are erased.
+#[must_use]
+pub fn without_trimmed(stored: Bytes, log_start: Offset) -> Bytes {
+    if BatchHeader::decode(&stored).is_none_or(|header| header.base_offset >= log_start) {
+        return stored;
+    }
+
+    // An erasure also keeps a batch that cannot be decoded.
+    let Ok(batch) = ValidatedBatch::parse(stored.clone()) else { return stored };
+    let Some(rest) = quipu_compression::erase(&batch, |offset, _| offset < log_start) else {
+        return stored;
+    };
+    rest.cut_to(log_start, rest.header().end_offset()).unwrap_or(rest).bytes().clone()
 }

@@ -48,7 +48,7 @@ mod window;
 
 pub use compaction::{CompactionReport, CompactionRule, IsAborted};
 pub use config::Config;
-pub use erasure::{Eraser, Matches};
+pub use erasure::{Eraser, Matches, without_trimmed};
 pub use error::{Corruption, Defect, FileFailure, Location, OpenError, ReadError, WriteError};
 pub use extent::Extent;
 pub use handover::HandoverError;

@@ -10,6 +10,7 @@ use quipu_types::{Offset, TimestampMs, limits};
 
 use crate::active::Active;
 use crate::batches::Batches;
+use crate::erasure::without_trimmed;
 use crate::error::{Corruption, Defect, FileFailure, ReadError};
 use crate::index::SparseIndex;
 use crate::scan;
@@ -233,7 +234,7 @@ impl SegmentReader {
     }
 
     /// CRC32C over the stored bytes of the batches in `[from, until)`. Every replica computes the
-    /// same value.
+    /// same value, whether or not it has erased the records before `from` yet.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -243,7 +244,9 @@ impl SegmentReader {
         while offset < until {
             let batches = self.read(offset, until, CHECKSUM_BYTES)?;
             offset = batches.last().map_or(until, |last| end_of(last));
-            crc = batches.iter().fold(crc, |crc, batch| crc32c::crc32c_append(crc, batch));
+            for batch in batches {
+                crc = crc32c::crc32c_append(crc, &without_trimmed(batch, from));
+            }
         }
         Ok(crc)
     }

@@ -76,7 +76,9 @@ impl Model {
 
     pub(crate) fn checksum(&self, from: Offset, until: Offset) -> u32 {
         let stored = self.range(from, until).iter();
-        stored.fold(0, |crc, batch| crc32c::crc32c_append(crc, &batch.stored))
+        stored
+            .map(|batch| crate::without_trimmed(batch.stored.clone(), from))
+            .fold(0, |crc, batch| crc32c::crc32c_append(crc, &batch))
     }
 
     /// Reference implementation of the timestamp lookup, record by record.

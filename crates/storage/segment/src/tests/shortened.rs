@@ -69,3 +69,21 @@ fn a_crash_while_shortening_loses_no_retained_data() {
     }
     assert!((50..550).contains(&done), "{done} of 600 runs were not interrupted");
 }
+
+#[test]
+fn erasing_the_trimmed_records_keeps_the_checksum_of_the_log() {
+    // An odd offset is inside a batch.
+    for start in [1, 50, 199] {
+        let (log, _, _, end) = trimmed(&faulty(1), start);
+        let eraser = crate::Eraser::new(log.reader());
+        let start = eraser.trimmed_end();
+        let checksum = log.reader().checksum(start, end.next).unwrap();
+        assert!(eraser.has_record_in(Offset::ZERO, start).unwrap());
+
+        eraser.erase(Offset::ZERO, |offset, _| offset < start).unwrap();
+
+        assert!(!eraser.has_record_in(Offset::ZERO, start).unwrap());
+        assert!(eraser.has_record_in(Offset::ZERO, start.plus(1)).unwrap());
+        assert_eq!(log.reader().checksum(start, end.next).unwrap(), checksum);
+    }
+}

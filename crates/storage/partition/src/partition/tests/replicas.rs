@@ -112,7 +112,9 @@ impl Oracle {
             let header = quipu_types::record::BatchHeader::decode(bytes).unwrap();
             base.get() + u64::try_from(header.record_count).unwrap() > self.log_start
         });
-        kept.fold(0, |crc, (_, bytes)| crc32c::crc32c_append(crc, bytes))
+        let log_start = Offset::new(self.log_start);
+        kept.map(|(_, bytes)| quipu_segment::without_trimmed(bytes.clone(), log_start))
+            .fold(0, |crc, bytes| crc32c::crc32c_append(crc, &bytes))
     }
 
     fn progress(&self) -> Progress {
