@@ -205,8 +205,10 @@ async fn appends_reads_and_deletions_are_recorded(site: &Site) -> Result<()> {
     ensure!(ranges(&records_of(site, "bills", Kind::Publish).await?) == [(0, 2)]);
     ensure!(ranges(&records_of(site, "bills", Kind::Read).await?) == [(1, 2)]);
     let act = records_of(site, "eraser", Kind::Admin).await?.pop();
-    let found = act.and_then(|it| it.operation.zip(it.detail));
-    ensure!(found == Some(("DeleteStream".into(), stream.name)), "{found:?}");
+    let (operation, detail) = act.and_then(|it| it.operation.zip(it.detail)).unwrap_or_default();
+    ensure!(operation == "DeleteStream", "{operation}");
+    let hash: quipu_types::erasure::KeyHashes = serde_json::from_str(&detail)?;
+    ensure!(hash.matches(stream.name.as_bytes()), "{detail}");
     Ok(())
 }
 

@@ -28,12 +28,11 @@ use quipu_types::{
 use serde::de::DeserializeOwned;
 
 /// The places that an erasure does not reach.
-pub const NOT_COVERED: [&str; 7] = [
+pub const NOT_COVERED: [&str; 6] = [
     "events with other keys, in other topics, or published after the start",
     "backups, until they are pruned",
     "exports, sinks and the copies of consumers",
     "batches that cannot be decoded",
-    "the names of deleted streams in the audit log",
     "quarantine/ in a data directory, and the disks of removed nodes",
     "free disk blocks",
 ];

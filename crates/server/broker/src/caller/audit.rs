@@ -39,6 +39,7 @@ pub(super) struct AdminCall {
     ticket: Option<String>,
     is_dry_run: bool,
     is_authorized: bool,
+    hides_message: bool,
 }
 
 impl AdminCall {
@@ -53,6 +54,7 @@ impl AdminCall {
             ticket: None,
             is_dry_run: false,
             is_authorized: false,
+            hides_message: false,
         }
     }
 
@@ -69,6 +71,11 @@ impl AdminCall {
     /// its own tokens.
     pub(super) fn authorized(self) -> Self {
         Self { is_authorized: true, ..self }
+    }
+
+    /// Records only the code of an error, because its message may contain a record's key.
+    pub(super) fn hide_message(self) -> Self {
+        Self { hides_message: true, ..self }
     }
 
     /// Sets whether the operation is a dry run, which changes nothing and is not recorded.
@@ -204,6 +211,7 @@ impl Caller {
             let Permission { action, name } = &call.permission;
             let is_allowed = call.is_authorized
                 || self.rights().is_ok_and(|rights| rights.allows(*action, name));
+            let hides_message = call.hides_message;
             let record = self.call_record(recorder, actor, call);
             if is_allowed {
                 Box::pin(recorder.record_start(&record)).await.map_err(E::refused)?;
@@ -219,7 +227,7 @@ impl Caller {
                     add_in_parts(recorder, Record { outcome: Outcome::Ok, ..record });
                     true
                 }
-                Err(error) => add_failed_call(recorder, record, error),
+                Err(error) => add_failed_call(recorder, record, error, hides_message),
             };
             if is_queued {
                 Box::pin(self.broker().audit().flush_queue()).await;
@@ -440,7 +448,12 @@ fn parse_trace_id(traceparent: &str) -> Option<[u8; 16]> {
 }
 
 /// Records an operation that returned an error. Returns whether a record was queued.
-fn add_failed_call(recorder: &Recorder, mut record: Record, error: &impl OperationError) -> bool {
+fn add_failed_call(
+    recorder: &Recorder,
+    mut record: Record,
+    error: &impl OperationError,
+    hides_message: bool,
+) -> bool {
     // The check of the permission has already recorded a denial.
     if error.code() == ErrorCode::Denied {
         return false;
@@ -448,8 +461,9 @@ fn add_failed_call(recorder: &Recorder, mut record: Record, error: &impl Operati
 
     let request = record.detail.map(|detail| format!("{detail:.1000}; ")).unwrap_or_default();
     let code = error.code().name();
-    let message = error.to_string();
-    record.detail = Some(format!("{request}{code}: {message:.500}"));
+    let message =
+        if hides_message { String::new() } else { format!(": {:.500}", error.to_string()) };
+    record.detail = Some(format!("{request}{code}{message}"));
 
     if error.effect() == Effect::None {
         return recorder.add_failure(Record { outcome: Outcome::Failed, ..record });

@@ -7,6 +7,7 @@ use quipu_partition::AppendRefused;
 use quipu_runtime::Deadline;
 use quipu_shard::AppendError;
 use quipu_streams::{Decision, StreamsError};
+use quipu_types::erasure::KeyHashes;
 use quipu_types::stream::{Appended, Page, Write, page_bytes_max};
 use quipu_types::{Acks, PartitionId};
 
@@ -43,7 +44,10 @@ impl Caller {
         let store = self.broker().topic_name(&partition.topic);
         let call =
             AdminCall::new("DeleteStream", action, store.as_ref().map_or("", |it| it.as_str()));
-        self.audited(call.detail(write.stream().to_owned()), writing).await
+        // The stream's name is a key, and nothing can be erased from the audit log.
+        let hash = KeyHashes::new(partition.topic.to_bytes(), [write.stream()]);
+        let detail = serde_json::to_string(&hash).expect("hashes are stored as JSON");
+        self.audited(call.detail(detail).hide_message(), writing).await
     }
 
     /// Checks a write against the stream's current state, and appends it on the condition that no
