@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quipu_consensus::RaftGroup;
 use quipu_metadata::Image;
+use quipu_metadata::erasures::dead_letters;
 use quipu_node::Node;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
@@ -168,14 +169,15 @@ impl Erasing {
 
     async fn find(&self, erasure: &Arc<Erasure>, replica: &mut Searched) -> Result<()> {
         let Searched { handle, finding, name, segments, .. } = replica;
-        // After `quipu recover`, a log can end before the end that the erasure has stored.
-        let end = erasure.end(handle.id()).min(handle.progress().high_watermark());
+        // Search beyond the erasure's end, for the dead letters that arrived before their leader
+        // knew of the erasure.
+        let end = handle.progress().high_watermark();
 
         let mut from = handle.first_offset();
         let mut segment_end = Offset::ZERO;
         while from < end {
             let eraser = handle.eraser();
-            let is_match = matcher(erasure, handle);
+            let is_match = matcher(erasure, self.local.image(), handle);
             let found = match blocking(move || eraser.find(from, end, is_match)).await {
                 Ok(found) => found,
                 Err(why) => {
@@ -237,7 +239,7 @@ impl Erasing {
         let Searched { handle, name, .. } = replica;
         *self.status.lock() = format!("rewriting {name} at offset {at}");
         let eraser = handle.eraser();
-        let is_match = matcher(erasure, handle);
+        let is_match = matcher(erasure, self.local.image(), handle);
 
         let needed = handle.bytes_between(at, at.plus(1));
         let spare = self.local.consensus.disk().spare();
@@ -301,11 +303,15 @@ impl Erasing {
 
 fn matcher(
     erasure: &Arc<Erasure>,
+    image: Arc<Image>,
     handle: &PartitionHandle,
 ) -> impl Fn(Offset, &Record) -> bool + use<> {
     let erasure = Arc::clone(erasure);
     let partition = handle.id();
-    move |at, record| erasure.erases(partition, at, record.key.as_deref())
+    move |at, record| {
+        erasure.erases(partition, at, record.key.as_deref())
+            || dead_letters::is_erased_by(&erasure, &image, record)
+    }
 }
 
 async fn checkpoint_all(groups: Vec<RaftGroup>) -> Result<()> {

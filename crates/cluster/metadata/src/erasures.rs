@@ -5,6 +5,7 @@
 //! erasure is complete only after a round in which nothing was found and nothing moved. Findings are
 //! reported before they are erased, so that a crash cannot hide them.
 
+pub mod dead_letters;
 pub mod rounds;
 
 use std::collections::BTreeSet;
@@ -104,7 +105,8 @@ impl Erasures {
         Ok(None)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.kept.is_empty()
     }
 

@@ -4,6 +4,7 @@ mod check;
 mod compress;
 mod delays;
 mod duplicate;
+mod erased;
 mod error;
 mod future;
 mod inspect;

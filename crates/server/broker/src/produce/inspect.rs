@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use quipu_compression::{DecompressError, with_decompressed};
+use quipu_metadata::Image;
 use quipu_node::Known;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::AppendError;
@@ -22,7 +23,7 @@ use quipu_types::stream::is_valid_copy;
 
 use super::compress::{self, Attempt};
 use super::delays::DelayCheck;
-use super::{ProduceEntry, ProduceError};
+use super::{ProduceEntry, ProduceError, erased};
 use crate::Broker;
 
 /// Maximum decompressed bytes of a batch that is inspected inline, on the request's own task. That
@@ -58,6 +59,10 @@ pub(super) struct Findings {
     pub(super) is_redrive: bool,
     /// Whether a record may have a due time or a ticket.
     may_have_delays: bool,
+    /// Whether a record may be the dead letter of an erased record.
+    may_have_erased: bool,
+    /// The batch to store instead, if it has such dead letters.
+    pub(super) without_erased: Option<ValidatedBatch>,
     /// The result of compressing the batch, after any correction.
     compression: Option<Attempt>,
 }
@@ -83,6 +88,13 @@ struct UninspectedBatch {
     compression: Option<Codec>,
     /// `None` if the batch cannot be routed.
     delays: Option<DelayCheck>,
+}
+
+impl UninspectedBatch {
+    /// The image whose erasures apply. None apply to a store, because a stream cannot have gaps.
+    fn erasing_image(&self) -> Option<&Image> {
+        if self.is_for_store { None } else { self.delays.as_ref().map(|check| &*check.image) }
+    }
 }
 
 impl Broker {
@@ -218,6 +230,10 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
             inspected = Err(error);
         }
 
+        if let (Ok(findings), Some(image)) = (&mut inspected, uninspected.erasing_image()) {
+            findings.may_have_erased = erased::may_be_in(image, section);
+        }
+
         let mut cost = section.len();
         if let (Ok(findings), Some(codec)) = (&mut inspected, uninspected.compression) {
             let batch = findings.corrected.as_ref().unwrap_or(&uninspected.batch);
@@ -229,10 +245,21 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     };
 
     match with_decompressed(uninspected.batch.codec(), &uninspected.batch.section(), limit, check) {
+        Ok((Ok(findings), cost)) if findings.may_have_erased => {
+            (remove_erased(uninspected, findings), cost * COMPRESSION_COST)
+        }
         Ok(checked) => checked,
         // Charge the full limit, because decompression may have come close to it before it failed.
         Err(error) => (Err(ProduceError::Decompress(error)), limit),
     }
+}
+
+fn remove_erased(uninspected: &UninspectedBatch, mut findings: Findings) -> Inspected {
+    if let Some(image) = uninspected.erasing_image() {
+        let batch = findings.corrected.as_ref().unwrap_or(&uninspected.batch);
+        findings.without_erased = erased::remove(image, batch)?;
+    }
+    Ok(findings)
 }
 
 /// Checks the records of a batch, given its decompressed `section`.
