@@ -81,9 +81,10 @@ impl Copier<'_> {
             MutexGuard::map(self.manifest.lock(), |it| &mut it.topics[topic].partitions[index])
         };
 
+        let log_start = partition().log_start;
         let last = partition().objects.last().cloned();
         if let Some(last) = last
-            && !has_last_batch(view, id, &last).await?
+            && !has_last_batch(view, id, &last, log_start).await?
         {
             let discarded_bytes: u64 = partition().objects.iter().map(|it| it.bytes).sum();
             self.update_progress(|it| it.expected_bytes += discarded_bytes);
@@ -95,7 +96,6 @@ impl Copier<'_> {
             partition().copied_whole_at = None;
         }
 
-        let log_start = partition().log_start;
         let holes = partition().holes();
         for range in holes {
             open_holes.fetch_add(1, Ordering::Relaxed);
@@ -151,14 +151,27 @@ fn missing_bytes(partition: &Partition, partition_bytes: u64) -> u64 {
 }
 
 /// Whether the cluster's log is still the one from which an object was copied.
-async fn has_last_batch(view: &impl View, id: PartitionId, object: &Object) -> Result<bool> {
+async fn has_last_batch(
+    view: &impl View,
+    id: PartitionId,
+    object: &Object,
+    log_start: Offset,
+) -> Result<bool> {
     let batches = view.read(id, Offset::new(object.end.get() - 1), ONE_BATCH_BYTES).await?;
     let Some(bytes) = batches.into_iter().next() else { return Ok(false) };
     // An invalid batch makes the run copy the partition again, and that copy reports the error.
     let Ok(batch) = ValidatedBatch::parse(bytes) else { return Ok(false) };
 
-    let header = last_header(&batch);
+    let header = last_header(&without_trimmed(batch, log_start));
     Ok((header.leader_epoch, header.crc) == object.last_batch && header.end_offset() == object.end)
+}
+
+/// Erases the records below the log start, which the node may not have done yet.
+fn without_trimmed(batch: ValidatedBatch, log_start: Offset) -> ValidatedBatch {
+    if batch.header().base_offset >= log_start {
+        return batch;
+    }
+    quipu_compression::erase(&batch, |offset, _| offset < log_start).unwrap_or(batch)
 }
 
 /// The header that a node returns for a read at the last offset of `batch`. It can differ from the
@@ -242,6 +255,6 @@ impl Hole<'_> {
         }
 
         self.range.start = next;
-        Ok(batch)
+        Ok(without_trimmed(batch, self.log_start))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_types::erasure::Erasure;
 use quipu_types::glob::matches;
-use quipu_types::{Offset, PartitionId, TimestampMs};
+use quipu_types::{PartitionId, TimestampMs};
 
 use super::source::Point;
 use crate::error::Observer;
@@ -76,8 +76,13 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
             partition.copied_whole_at = earlier.copied_whole_at;
             partition.objects = earlier.objects;
             partition.objects.retain(|object| object.end > partition.log_start);
+            if partition.log_start != earlier.log_start {
+                // The first object has exactly the records from the earlier log start on.
+                let higher_start = partition.log_start.max(earlier.log_start);
+                partition.discard(|object| object.start < higher_start);
+            }
 
-            let mut erasures = new_erasures.iter().filter(|it| it.end(id) > Offset::ZERO);
+            let mut erasures = new_erasures.iter().filter(|it| it.topics.contains_key(&id.topic));
             if let Some(tombstone_ms) = tombstone_ms {
                 let is_stale = may_miss_a_tombstone(partition, tombstone_ms, manifest.taken_at);
                 if is_stale || erasures.next().is_some() {
@@ -103,14 +108,9 @@ fn may_miss_a_tombstone(partition: &Partition, tombstone_ms: u64, now: Timestamp
 }
 
 fn discard_erased(partition: &mut Partition, id: PartitionId, erasure: &Erasure) {
-    let log_start = partition.log_start;
-    let range = erasure.range(id);
-    // `range` covers only the erased records that the nodes still had. An object that starts below
-    // the log start may have further records of the erased keys, so discard it too.
-    partition.discard(|object| {
-        object.start < log_start
-            || range.is_some_and(|(first, last)| first < object.end && object.start <= last)
-    });
+    if let Some((first, last)) = erasure.range(id) {
+        partition.discard(|object| first < object.end && object.start <= last);
+    }
 }
 
 fn discard_small(partition: &mut Partition) {

@@ -72,6 +72,7 @@ impl Bench {
             assert_eq!(self.repository.verify(&manifest).await.unwrap(), []);
             let erasures = self.repository.later_erasures(&manifest).await.unwrap();
             for (topic, (_, id, saved)) in manifest.partitions().enumerate() {
+                assert!(saved.objects.iter().all(|it| it.start >= saved.log_start), "{saved:?}");
                 let mut reader =
                     PartitionReader::new(&self.repository, id, saved, &erasures, Offset::ZERO);
                 let mut batches = Vec::new();
