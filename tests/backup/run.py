@@ -9,6 +9,7 @@ import json
 import re
 import shutil
 import signal
+import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -124,9 +125,16 @@ class Drill(Cluster):
 
     def manifest(self) -> dict:
         names = re.findall(r"<Key>([^<]*/backups/[^<]*)</Key>", self.s3.request("GET").stdout.decode())
-        (self.home / "manifest").write_bytes(self.s3.request("GET", f"/{max(names)}").stdout)
+        (self.home / "manifest").write_bytes(self.decrypt(max(names)))
         program = "import zstandard; print(zstandard.open('manifest', 'r').read())"
         return json.loads("".join(self.run([*self.tools["kafka"]["confluent"].runtime, "-c", program])))
+
+    def decrypt(self, name: str) -> bytes:
+        """Reads a file of the bucket with Google's Tink, by the program in the format's document."""
+        program = re.search(r"```python\n(.*?)```", (ROOT / "docs/formats/backup.md").read_text(), re.S)[1]
+        command = [*self.tools["tink"], "-c", program, self.environment["QUIPU_BACKUP_KEY_FILE"], name]
+        file = self.s3.request("GET", f"/{name}").stdout
+        return subprocess.run(command, input=file, stdout=subprocess.PIPE, check=True).stdout
 
     def is_saved(self, event: dict) -> bool:
         return event["offset"] < self.point[event["topic"]][event["partition"]]["end"]
@@ -324,7 +332,8 @@ def install_tools() -> dict:
     kafka = {"confluent": clients.confluent(), "kafka-python": clients.kafka_python()}
     kafka |= {"java-3": clients.java("3.9.1"), "java-4": clients.java("4.3.0")}
     kafka |= {"franz-go": clients.franz_go(), "kafkajs": clients.kafkajs()}
-    return {"kafka": kafka, "python": install.python(ROOT / "clients/python/tests/requirements.txt")}
+    tink = install.python(HERE / "requirements.txt")
+    return {"kafka": kafka, "tink": tink, "python": install.python(ROOT / "clients/python/tests/requirements.txt")}
 
 
 def main() -> int:

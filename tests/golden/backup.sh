@@ -3,6 +3,7 @@
 # Usage: tests/golden/backup.sh QUIPU
 set -euo pipefail
 quipu=$1 archive=$(dirname "$0")/backup-1.tar.gz dir=$(mktemp -d)
+export QUIPU_BACKUP_KEY_FILE=${archive%/*}/backup.key
 q() { "$quipu" --servers 127.0.0.1:19192 "$@"; }
 
 # Publishes values with a timestamp in 2020.

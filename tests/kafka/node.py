@@ -111,6 +111,7 @@ class Fixture:
         self.environment = {
             "HOME": str(self.home),
             "PATH": f"{self.home}/bin:{os.environ['PATH']}",
+            "QUIPU_BACKUP_KEY_FILE": str(ROOT / "tests/golden/backup.key"),
             "LANG": "C.UTF-8",
             "PYTHONUNBUFFERED": "1",
         }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use futures::TryStreamExt;
-use quipu_backup::{Manifest, PartitionReader, Repository};
+use quipu_backup::{Manifest, PartitionReader, Repository, Vault};
 use quipu_client::{Client, NewRecord};
 use quipu_objects::Objects;
 use quipu_testkit::{Cluster, ClusterOptions};
@@ -22,7 +22,7 @@ use quipu_types::Offset;
 use quipu_types::record::Record;
 use serde_json::Value;
 
-use crate::cli::operator::{Ended, Operator};
+use crate::cli::operator::{Ended, Operator, backup_key_file};
 
 /// Runs a command, and checks its exit code and that it prints `text` on either stream.
 async fn expect(operator: &Operator, line: &str, code: i32, text: &str) -> Result<Ended> {
@@ -58,7 +58,8 @@ async fn create(operator: &Operator, location: impl AsRef<Path>) -> Result<Value
 
 async fn newest(location: impl AsRef<Path>) -> Result<(Repository, Manifest)> {
     let objects = Objects::open(&location.as_ref().to_string_lossy()).await?;
-    let repository = Repository::open(objects, None).await?;
+    let key = std::fs::read_to_string(backup_key_file())?.parse()?;
+    let repository = Repository::open(Vault::new(objects, Some(key)), None).await?;
     let manifest = repository.manifest(repository.choose(None).await?).await?;
     Ok((repository, manifest))
 }
@@ -86,7 +87,7 @@ pub(crate) async fn saved_records(
 async fn data_files(location: impl AsRef<Path>) -> Result<Vec<PathBuf>> {
     let objects = Objects::open(&location.as_ref().to_string_lossy()).await?;
     let mut files: Vec<_> = objects.list("").try_collect().await?;
-    files.retain(|it| it.name.ends_with(".log"));
+    files.retain(|it| it.name.contains("/data/"));
     files.sort_by_key(|it| std::cmp::Reverse(it.bytes));
     Ok(files.iter().map(|it| location.as_ref().join(&it.name)).collect())
 }

@@ -51,7 +51,6 @@ async fn a_flipped_byte_is_named_and_the_next_backup_copies_its_offsets_again() 
     let file = data_files(&location).await?.remove(0);
     let name = file.strip_prefix(&location)?.to_string_lossy();
     let mut content = std::fs::read(&file)?;
-    // The checksum of a batch does not cover its leader epoch.
     content[15] ^= 1;
     std::fs::write(&file, content)?;
     expect(operator, "backup verify saved", 0, "is complete").await?;

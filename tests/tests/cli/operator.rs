@@ -1,6 +1,6 @@
 //! The `quipu` command as an operator runs it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -34,6 +34,11 @@ impl Ended {
     }
 }
 
+/// The key of all operators' backups.
+pub(crate) fn backup_key_file() -> PathBuf {
+    quipu_testkit::package_dir().join("golden/backup.key")
+}
+
 /// An operator with a separate home directory.
 pub(crate) struct Operator {
     home: tempfile::TempDir,
@@ -63,6 +68,9 @@ impl Operator {
         }
         command.args(args).env("XDG_CONFIG_HOME", self.home()).current_dir(self.home());
         command.envs(self.servers.iter().map(|servers| ("QUIPU_SERVERS", servers)));
+        if !args.contains(&"--unencrypted") {
+            command.env("QUIPU_BACKUP_KEY_FILE", backup_key_file());
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true);
         Ok(command)

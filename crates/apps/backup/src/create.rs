@@ -3,6 +3,7 @@
 
 mod copy;
 mod plan;
+mod progress;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -14,15 +15,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_client::Client;
 use quipu_client::framework::with_jitter;
-use quipu_objects::Objects;
 use quipu_types::erasure::Erasure;
 use quipu_types::{ErrorCode, TimestampMs};
 
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, VERSION};
 use crate::repository::{Folder, Repository, backup_name, erasure_name, time_text};
+use crate::vault::Vault;
 use crate::verify::Summary;
 use copy::{Copier, Uploaded};
+use progress::Progress;
 use source::{Point, Source, View};
 
 /// How often a run renews its views, so that the nodes keep its backup point, and saves its
@@ -55,7 +57,7 @@ pub struct Created {
 /// - After a failure, or when `stop` completes, the next call continues with the uploaded objects.
 pub async fn create(
     client: &Client,
-    objects: Objects,
+    objects: Vault,
     exclude: &[String],
     observer: &dyn Observer,
     stop: impl Future<Output = ()>,
@@ -66,6 +68,7 @@ pub async fn create(
 
 struct Run<'a> {
     copier: Copier<'a>,
+    progress: Progress,
     exclude: &'a [String],
 }
 
@@ -90,7 +93,11 @@ impl<'a> Run<'a> {
         let run = new_run_id();
         let manifest = Mutex::default();
         let uploaded = Mutex::default();
-        Self { copier: Copier { repository, observer, run, manifest, uploaded }, exclude }
+        Self {
+            copier: Copier { repository, observer, run, manifest, uploaded },
+            progress: Progress::default(),
+            exclude,
+        }
     }
 
     async fn run(
@@ -104,7 +111,7 @@ impl<'a> Run<'a> {
             () = stop => Err(Error::Interrupted),
         };
 
-        let Copier { repository, observer, run, uploaded, .. } = &self.copier;
+        let Copier { observer, uploaded, .. } = &self.copier;
         if let Some(view) = view {
             if outcome.is_err() {
                 view.abandon().await;
@@ -118,7 +125,7 @@ impl<'a> Run<'a> {
         if outcome.is_err() && uploaded.lock().objects > 0 {
             let _ = tokio::time::timeout(LAST_SAVE_TIMEOUT, self.save_progress()).await;
         } else {
-            let deletion = repository.delete(Folder::Unfinished, run);
+            let deletion = Progress::delete(&self.copier);
             let _ = tokio::time::timeout(LAST_SAVE_TIMEOUT, deletion).await;
         }
         outcome
@@ -141,8 +148,10 @@ impl<'a> Run<'a> {
             }
             // The next attempt inherits other objects. A concurrent prune reads each progress file
             // only once, and would miss them in our current file, so continue under a new run id.
-            let run = std::mem::replace(&mut self.copier.run, new_run_id());
-            self.copier.repository.delete(Folder::Unfinished, &run).await?;
+            // If the storage refuses to delete the old file, a later prune deletes it.
+            let _ = Progress::delete(&self.copier).await;
+            self.copier.run = new_run_id();
+            self.progress = Progress::default();
             tokio::time::sleep(with_jitter(INHERIT_PAUSE)).await;
         };
 
@@ -252,7 +261,11 @@ impl<'a> Run<'a> {
         for erasure in &point.erasures {
             if !manifest.lock().erased.contains(&erasure.into()) {
                 let saved = Erasure { findings: Vec::new(), ..erasure.clone() };
-                repository.save(Folder::Erasures, &erasure_name(erasure.into()), &saved).await?;
+                match repository.save(Folder::Erasures, &erasure_name(erasure.into()), &saved).await
+                {
+                    Ok(()) | Err(Error::Exists { .. }) => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
 
@@ -290,16 +303,16 @@ impl<'a> Run<'a> {
         }
 
         manifest.lock().check_complete().expect("every hole was filled");
-        let name = backup_name(taken_at);
-        // The await is a separate statement, so that it does not hold the lock.
-        let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
-        saving.await?;
+        let taken_at = self.save_manifest().await?;
 
         // If this run was suspended for a long time, a prune may have deleted its progress file and
         // its objects. The manifest would then name missing objects, so withdraw it.
-        if repository.objects.head(&repository.path(Folder::Unfinished, run)).await?.is_none() {
-            repository.delete(Folder::Backups, &name).await?;
+        if !repository.objects.exists(&repository.path(Folder::Unfinished, run)).await? {
+            repository.delete(Folder::Backups, &backup_name(taken_at)).await?;
             return Err(Error::Vanished { url: repository.url(Folder::Unfinished, run) });
+        }
+        if let Err(error) = repository.mark_latest(taken_at).await {
+            observer.warn(&format!("a loss of this backup's manifest may go unnoticed: {error}"));
         }
 
         let Uploaded { objects: uploaded_objects, bytes: uploaded_bytes, .. } = *uploaded.lock();
@@ -308,11 +321,24 @@ impl<'a> Run<'a> {
         Ok(Created { repository, taken_at, summary, uploaded_objects, uploaded_bytes, pause })
     }
 
+    /// Writes the manifest, and returns its time, which is later if another run has the same one.
+    async fn save_manifest(&self) -> Result<TimestampMs> {
+        let Copier { repository, manifest, .. } = &self.copier;
+        loop {
+            let taken_at = manifest.lock().taken_at;
+            let name = backup_name(taken_at);
+            // The await is a separate statement, so that it does not hold the lock.
+            let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
+            let result = saving.await;
+            if !matches!(result, Err(Error::Exists { .. })) {
+                return result.map(|()| taken_at);
+            }
+            manifest.lock().taken_at = TimestampMs::new(taken_at.get() + 1);
+        }
+    }
+
     async fn save_progress(&self) -> Result<()> {
-        let Copier { repository, manifest, run, .. } = &self.copier;
-        // The await is a separate statement, so that it does not hold the lock.
-        let saving = repository.save(Folder::Unfinished, run, &*manifest.lock());
-        saving.await
+        self.progress.save(&self.copier).await
     }
 }
 

@@ -2,6 +2,9 @@
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+pub(crate) const NOT_AUTHENTIC: &str =
+    "it fails authentication, so it was changed, renamed, or written without the key";
+
 /// Receives the reports of a long operation.
 pub trait Observer: Sync {
     /// Reports that `done` of `total` units are complete. `total` can be an estimate, and can
@@ -62,6 +65,17 @@ pub enum Error {
          bucket deletes objects there, and run the command again"
     )]
     Vanished { url: String },
+    #[error("cannot use {url}: {why}")]
+    WrongKey { url: String, why: KeyMismatch },
+    #[error("{url} is damaged: {}; replace it with an intact copy", NOT_AUTHENTIC)]
+    NotAuthentic { url: String },
+    #[error(
+        "{url} is missing, and was the newest backup; put it back, choose an earlier backup with \
+         --at, or accept the loss by deleting {mark}"
+    )]
+    MissingManifest { url: String, mark: String },
+    #[error("{url} exists already, and is never overwritten; run the command again")]
+    Exists { url: String },
     #[error("cannot write {url}: {why}")]
     Unwritable { url: String, why: String },
     #[error("the cluster returned {what}; run `quipu doctor`, and then this command again")]
@@ -70,7 +84,33 @@ pub enum Error {
     Interrupted,
 }
 
+/// How the key of a command differs from that of the backups. Keys are named by their ids.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyMismatch {
+    #[error(
+        "these backups need key {needed}, but the key file has key {given}; give the right file \
+         with --backup-key-file; they cannot be read without it, so if it is lost, or to change \
+         the key, back up to a new location"
+    )]
+    OtherKey { given: String, needed: String },
+    #[error(
+        "these backups are encrypted with key {needed}; give its file with --backup-key-file \
+         instead of --unencrypted"
+    )]
+    NoKey { needed: String },
+    #[error(
+        "these backups are not encrypted; if you created them with a key, they were replaced and \
+         must not be restored; otherwise give --unencrypted instead of the key, or back up to a \
+         new location"
+    )]
+    Unencrypted,
+}
+
 impl Error {
+    pub(crate) fn is_too_large(&self) -> bool {
+        matches!(self, Self::Storage(error) if error.kind() == quipu_objects::ErrorKind::TooLarge)
+    }
+
     /// Whether a file does not exist, as when another command has just deleted it.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Storage(error) if error.is_not_found())

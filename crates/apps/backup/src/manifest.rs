@@ -125,6 +125,7 @@ pub struct Object {
     pub bytes: u64,
     /// The run that uploaded the object.
     pub run: String,
+    /// The HMAC-SHA-256 of the content, or its SHA-256 hash if the backup has no key.
     pub sha256: String,
     /// The lowest and the highest `max_timestamp` of its batches.
     pub oldest: TimestampMs,

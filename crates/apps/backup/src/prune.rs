@@ -100,7 +100,7 @@ impl<'a> Prune<'a> {
             .into_iter()
             .map(|time| (Folder::Backups, backup_name(time)))
             .collect();
-        for (run, entry) in repository.list(Folder::Unfinished).await? {
+        for (run, entry) in repository.progress_files().await? {
             let is_superseded = backups.last().is_some_and(|newest| *newest > entry.modified);
             let age_max = if is_superseded { STOPPED_AFTER } else { PROGRESS_KEPT };
             if entry.modified < before(now, age_max) {

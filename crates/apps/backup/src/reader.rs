@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_objects::ErrorKind;
 use quipu_types::erasure::Erasure;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId};
-use sha2::{Digest, Sha256};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, NOT_AUTHENTIC, Result};
 use crate::manifest::{Object, Partition};
 use crate::repository::{Folder, Repository};
 
@@ -89,13 +87,16 @@ pub(crate) async fn read_object(
 ) -> Result<Vec<ValidatedBatch>> {
     let path = repository.path(Folder::Data, &object.name(id));
     let batches = match repository.objects.get(&path, object.bytes).await {
-        Ok(content) if sha256(&content).await == object.sha256 => parse_batches(content, object),
+        Ok(content) if repository.objects.hash(&content).await == object.sha256 => {
+            parse_batches(content, object)
+        }
         Ok(_) => Err("its content does not match its SHA-256 hash".to_owned()),
+        Err(Error::NotAuthentic { .. }) => Err(NOT_AUTHENTIC.to_owned()),
         Err(error) if error.is_not_found() => Err(MISSING.to_owned()),
-        Err(error) if error.kind() == ErrorKind::TooLarge => {
+        Err(error) if error.is_too_large() => {
             Err(format!("it has more than the expected {} bytes", object.bytes))
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
     batches.map_err(|why| Error::DamagedObject { url: repository.objects.url(&path), why })
 }
@@ -117,11 +118,4 @@ fn parse_batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBat
         return Err(format!("it ends at offset {next} instead of {}", object.end));
     }
     Ok(batches)
-}
-
-/// Computes the SHA-256 hash of `content` on another thread, so that transfers continue meanwhile.
-pub(crate) async fn sha256(content: &Bytes) -> String {
-    let content = content.clone();
-    let hash = tokio::task::spawn_blocking(move || Sha256::digest(content)).await;
-    format!("{:x}", hash.expect("hashing does not panic, and the runtime outlives its callers"))
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use quipu_objects::{Entry, Objects};
+use quipu_objects::Entry;
 use quipu_types::erasure::{ErasedTopic, Erasure};
 use quipu_types::{ClusterId, TimestampMs};
 use serde::Serialize;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, NOT_AUTHENTIC, Result};
 use crate::manifest::{ErasureId, InvalidManifest, Manifest};
+use crate::vault::Vault;
 
 /// Maximum size of a JSON file, such as a manifest, after decompression. This is enough for a
 /// manifest with four million objects.
@@ -29,6 +30,8 @@ pub(crate) enum Folder {
     Data,
     /// An empty file for each data object in which `verify` found damage.
     Damaged,
+    /// An empty file with the name of the newest backup.
+    Latest,
 }
 
 impl Folder {
@@ -39,6 +42,7 @@ impl Folder {
             Self::Erasures => ("erasures", ".json.zst"),
             Self::Data => ("data", ""),
             Self::Damaged => ("damaged", ".mark"),
+            Self::Latest => ("latest", ".mark"),
         }
     }
 }
@@ -46,35 +50,37 @@ impl Folder {
 /// The backups of one cluster. A backup is identified by its time.
 #[derive(Clone, Debug)]
 pub struct Repository {
-    pub(crate) objects: Objects,
+    pub(crate) objects: Vault,
     pub(crate) cluster: ClusterId,
 }
 
 impl Repository {
-    /// Every cluster that has a complete backup in a location.
-    pub async fn all(objects: &Objects) -> Result<Vec<Self>> {
+    /// Every cluster that has a complete backup in a location, with any key.
+    pub async fn all(objects: &Vault) -> Result<Vec<Self>> {
         let mut repositories = Vec::new();
         for folder in objects.folders("").await? {
             let Ok(cluster) = folder.parse() else { continue };
             let repository = Self { objects: objects.clone(), cluster };
-            if !repository.backups().await?.is_empty() {
-                repositories.push(repository);
+            match repository.backups().await {
+                Ok(backups) if backups.is_empty() => {}
+                Ok(_) | Err(Error::WrongKey { .. }) => repositories.push(repository),
+                Err(error) => return Err(error),
             }
         }
         Ok(repositories)
     }
 
     /// Opens the backups of `cluster`, or of the only cluster in a location.
-    pub async fn open(objects: Objects, cluster: Option<ClusterId>) -> Result<Self> {
+    pub async fn open(objects: Vault, cluster: Option<ClusterId>) -> Result<Self> {
         let mut repositories = Self::all(&objects).await?;
         let mut descriptions = Vec::new();
         for repository in &repositories {
-            let newest = repository.choose(None).await?;
-            descriptions.push(format!(
-                "{} (last backup {})",
-                repository.cluster,
-                time_text(newest)
-            ));
+            let state = match repository.choose(Some(TimestampMs::new(i64::MAX))).await {
+                Ok(newest) => format!("last backup {}", time_text(newest)),
+                Err(Error::WrongKey { .. }) => "the key does not match".to_owned(),
+                Err(error) => return Err(error),
+            };
+            descriptions.push(format!("{} ({state})", repository.cluster));
         }
 
         let location = objects.to_string();
@@ -91,7 +97,7 @@ impl Repository {
     }
 
     /// The error for a location without backups. It names a folder of the location that has some.
-    pub async fn no_backup(objects: &Objects) -> Error {
+    pub async fn no_backup(objects: &Vault) -> Error {
         let location = objects.to_string();
         // The search only improves the message, so a folder that cannot be listed counts as empty.
         let folders = async |prefix: String| objects.folders(&prefix).await.unwrap_or_default();
@@ -100,7 +106,7 @@ impl Repository {
             if let Some(cluster) = subfolders.find(|it| it.parse::<ClusterId>().is_ok())
                 && folders(format!("{folder}/{cluster}")).await.iter().any(|it| it == "backups")
             {
-                return Error::BackupInFolder { location, folder: objects.url(&folder) };
+                return Error::BackupInFolder { location, folder: objects.folder_url(&folder) };
             }
         }
         Error::NoBackup { location }
@@ -110,13 +116,19 @@ impl Repository {
         self.cluster
     }
 
-    /// The complete backups, oldest first.
+    /// The complete backups, oldest first. Every operation starts here, so this checks the key.
     pub async fn backups(&self) -> Result<Vec<TimestampMs>> {
+        let (folder, suffix) = Folder::Backups.name_and_suffix();
+        self.objects.check_key(&format!("{}/{folder}", self.cluster), suffix).await?;
         Ok(self.list(Folder::Backups).await?.keys().filter_map(|name| time_in(name)).collect())
     }
 
     /// The newest backup at or before `at`, or the newest of all.
     pub async fn choose(&self, at: Option<TimestampMs>) -> Result<TimestampMs> {
+        if at.is_none() {
+            self.check_latest().await?;
+        }
+
         let backups = self.backups().await?;
         if let Some(backup) = backups.iter().rfind(|time| at.is_none_or(|at| **time <= at)) {
             return Ok(*backup);
@@ -188,7 +200,13 @@ impl Repository {
 
     /// Reads a file of compressed JSON.
     async fn read_document(&self, folder: Folder, name: &str) -> Result<Bytes> {
-        Ok(self.objects.get(&self.path(folder, name), DOCUMENT_BYTES_MAX as u64).await?)
+        let result = self.objects.get(&self.path(folder, name), DOCUMENT_BYTES_MAX as u64).await;
+        let Err(Error::NotAuthentic { url }) = result else { return result };
+        let why = NOT_AUTHENTIC.to_owned();
+        if folder == Folder::Erasures {
+            return Err(Error::DamagedErasure { url, why });
+        }
+        Err(Error::DamagedManifest { url, why })
     }
 
     /// Encodes a document immediately, so that the caller need not hold a lock while it is written.
@@ -213,7 +231,7 @@ impl Repository {
         let url = self.url(folder, name);
         async move {
             let content = content.map_err(|why| Error::Unwritable { url, why })?;
-            Ok(self.objects.put(&path, content).await?)
+            self.objects.put(&path, content).await
         }
     }
 
@@ -234,8 +252,18 @@ impl Repository {
         Ok(files)
     }
 
+    /// The progress files. Each has the time of its run's last save, so that they expire together.
+    pub(crate) async fn progress_files(&self) -> Result<BTreeMap<String, Entry>> {
+        let mut files = self.list(Folder::Unfinished).await?;
+        let mut last_saves = BTreeMap::new();
+        for (name, entry) in files.iter_mut().rev() {
+            entry.modified = *last_saves.entry(run_of(name).to_owned()).or_insert(entry.modified);
+        }
+        Ok(files)
+    }
+
     pub(crate) async fn delete(&self, folder: Folder, name: &str) -> Result<()> {
-        Ok(self.objects.delete(&self.path(folder, name)).await?)
+        self.objects.delete(&self.path(folder, name)).await
     }
 
     pub(crate) fn path(&self, folder: Folder, name: &str) -> String {
@@ -287,8 +315,13 @@ pub(crate) fn erasure_name(erasure: ErasureId) -> String {
     format!("{}-{}", erasure.id, erasure.started.get())
 }
 
+/// The run of the progress file `RUN` or `RUN.NUMBER`.
+pub(crate) fn run_of(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(run, _)| run)
+}
+
 /// The inverse of [`backup_name`]. Returns `None` for any other name.
-fn time_in(name: &str) -> Option<TimestampMs> {
+pub(crate) fn time_in(name: &str) -> Option<TimestampMs> {
     let (day, time_of_day) = name.split_once('T')?;
     let timestamp: Timestamp = format!("{day}T{}", time_of_day.replace('-', ":")).parse().ok()?;
     let time = TimestampMs::new(timestamp.as_millisecond());

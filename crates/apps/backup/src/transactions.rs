@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
     use crate::manifest::{Object, Topic};
-    use crate::reader::sha256;
+    use crate::vault::Vault;
 
     /// So many aborts fill a page, which the reader must find among the new markers.
     #[tokio::test]
@@ -168,7 +168,11 @@ mod tests {
         let content = Bytes::from(content);
         let end = Offset::new(OPEN);
         let bytes = content.len() as u64;
-        let sha256 = sha256(&content).await;
+        let dir = tempfile::tempdir().unwrap();
+        let objects = Objects::open(dir.path().to_str().unwrap()).await.unwrap();
+        let repository =
+            Repository { objects: Vault::new(objects, None), cluster: ClusterId::default() };
+        let sha256 = repository.objects.hash(&content).await;
         let objects = vec![Object { end, bytes, sha256, ..Object::default() }];
         let partition = Partition { end, checkpoint: state.encode(), objects, ..<_>::default() };
         let mut manifest = Manifest {
@@ -177,9 +181,6 @@ mod tests {
             topics: vec![Topic { partitions: vec![partition], ..Topic::default() }],
             ..Manifest::default()
         };
-        let dir = tempfile::tempdir().unwrap();
-        let objects = Objects::open(dir.path().to_str().unwrap()).await.unwrap();
-        let repository = Repository { objects, cluster: ClusterId::default() };
 
         repository.end_transactions(&mut manifest).unwrap();
         let (_, id, saved) = manifest.partitions().next().unwrap();

@@ -114,7 +114,11 @@ impl Repository {
                 Ok(()) => Ok(()),
                 Err(Error::DamagedObject { why, .. }) => {
                     damages.push(self.damage(topic, id, object, why));
-                    self.objects.put(&mark, Bytes::new()).await
+                    if marks.contains_key(&name) {
+                        Ok(())
+                    } else {
+                        self.objects.put(&mark, Bytes::new()).await
+                    }
                 }
                 Err(error) => return Err(error),
             };

@@ -39,7 +39,7 @@ use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand,
 use quipu_types::{LogIndex, ShardId};
 
 pub use audit::{AuditExportArgs, AuditPeriod, AuditTailArgs, AuditVerb, AuditVerifyArgs};
-pub use backup::{BackupLocation, BackupVerb, KeepArgs, RestoreArgs};
+pub use backup::{BackupKey, BackupLocation, BackupVerb, KeepArgs, RestoreArgs};
 pub use catalog::CatalogVerb;
 pub use cluster::{
     ApplyArgs, ClusterVerb, ExportArgs, FinalizeArgs, LeaderRacksVerb, NameRuleVerb, ScaleArgs,

@@ -1,19 +1,20 @@
 //! `quipu backup`: create, list, verify and prune.
 
 mod bar;
+pub(crate) mod key;
 mod restore;
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use quipu_backup::{Damage, Error, Keep, Prune, Pruned, Repository, Summary};
+use quipu_backup::{Damage, Error, Keep, Prune, Pruned, Repository, Summary, Vault};
 use quipu_insight::text::bytes;
 use quipu_objects::Objects;
 use quipu_runtime::Clock;
 use quipu_types::{ClusterId, TimestampMs};
 use serde_json::{Value, json};
 
-use crate::args::{BackupLocation, BackupVerb, Format, Global, KeepArgs};
+use crate::args::{BackupKey, BackupLocation, BackupVerb, Format, Global, KeepArgs};
 use crate::connect;
 use crate::exit::Failure;
 use crate::output::{self, counted};
@@ -24,8 +25,9 @@ pub(crate) use bar::Bar;
 pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
     connect::block_on(Box::pin(async {
         match verb {
-            BackupVerb::Create { location, exclude, keep } => {
-                create(global, &location, &exclude, parse_keep(&keep)?).await
+            BackupVerb::Keygen { file } => key::generate(global, &file),
+            BackupVerb::Create { location, key, exclude, keep } => {
+                create(global, &location, &key, &exclude, parse_keep(&keep)?).await
             }
             BackupVerb::Restore(args) => restore::run(global, args).await,
             BackupVerb::List(source) => list(global, &source).await,
@@ -34,7 +36,7 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
             }
             BackupVerb::Prune { source, keep, dry_run } => {
                 let keep = parse_keep(&keep)?.expect("the parser requires a rule");
-                let repository = open(&source.location, source.cluster).await?;
+                let repository = open(&source.location, source.cluster, &source.key).await?;
                 let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Delete };
                 let pruned = prune(&repository, keep, now(), mode).await?;
                 match global.output {
@@ -49,8 +51,13 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
     }))
 }
 
-pub(crate) async fn open(location: &str, cluster: Option<ClusterId>) -> Result<Repository> {
-    Ok(Repository::open(Objects::open(location).await?, cluster).await?)
+pub(crate) async fn open(
+    location: &str,
+    cluster: Option<ClusterId>,
+    key: &BackupKey,
+) -> Result<Repository> {
+    let key = key::read(key)?;
+    Ok(Repository::open(Vault::new(Objects::open(location).await?, key), cluster).await?)
 }
 
 /// Parses `--at`.
@@ -77,11 +84,13 @@ fn parse_keep(args: &KeepArgs) -> Result<Option<Keep>> {
 async fn create(
     global: &Global,
     location: &str,
+    key: &BackupKey,
     exclude: &[String],
     keep: Option<Keep>,
 ) -> Result<()> {
+    let key = key::read(key)?;
     let client = connect::client(global).await?;
-    let objects = Objects::open_or_create(location).await?;
+    let objects = Vault::new(Objects::open_or_create(location).await?, key);
 
     let bar = Bar::bytes("copying");
     let mut stop = Box::pin(quipu_client::stop_signal());
@@ -130,18 +139,32 @@ async fn create(
 }
 
 async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
+    let key = key::read(&source.key)?;
+    let objects = Vault::new(Objects::open(&source.location).await?, key);
     let repositories = match source.cluster {
-        Some(_) => vec![open(&source.location, source.cluster).await?],
-        None => Repository::all(&Objects::open(&source.location).await?).await?,
+        Some(_) => vec![Repository::open(objects.clone(), source.cluster).await?],
+        None => Repository::all(&objects).await?,
     };
 
     let bar = Bar::count("reading manifests");
     let mut backups = Vec::new();
+    let mut wrong_keys = Vec::new();
     for repository in &repositories {
-        let listed = bar.during(repository.listed(&bar)).await?;
-        backups.extend(listed.into_iter().map(|backup| (repository, backup)));
+        match bar.during(repository.listed(&bar)).await {
+            Ok(listed) => backups.extend(listed.into_iter().map(|backup| (repository, backup))),
+            Err(error @ Error::WrongKey { .. }) => wrong_keys.push(error),
+            Err(error) => return Err(error.into()),
+        }
     }
     drop(bar);
+
+    // Clusters that share a location may have different keys.
+    for error in wrong_keys {
+        if backups.is_empty() {
+            return Err(error.into());
+        }
+        output::note(&format!("warning: {error}"));
+    }
     backups.sort_by_key(|(_, backup)| backup.taken_at);
 
     if global.output == Format::Json {
@@ -154,7 +177,6 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
     }
 
     if backups.is_empty() {
-        let objects = Objects::open(&source.location).await?;
         output::note(&Repository::no_backup(&objects).await.to_string());
         return Ok(());
     }
@@ -189,7 +211,7 @@ async fn verify(
     at: Option<TimestampMs>,
     thorough: bool,
 ) -> Result<()> {
-    let repository = open(&source.location, source.cluster).await?;
+    let repository = open(&source.location, source.cluster, &source.key).await?;
     let chosen = repository.choose(at).await?;
     let manifest = repository.manifest(chosen).await?;
     // A restore also reads the saved erasures, so check that they load.

@@ -96,6 +96,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
             | Error::BackupInFolder { .. }
             | Error::UnknownCluster { .. }
             | Error::TooEarly { .. } => Some(NOT_FOUND),
+            Error::WrongKey { .. } => Some(DENIED),
             Error::SeveralClusters { .. } => Some(USAGE),
             _ => None,
         };

@@ -71,7 +71,7 @@ async fn a_damaged_incomplete_or_foreign_backup_is_named_and_nothing_of_it_is_se
     };
     let restore = format!("{restore} --cluster {id}");
     flip()?;
-    expect(&operator, &restore, 1, "SHA-256").await?;
+    expect(&operator, &restore, 1, "fails authentication").await?;
     is_not_served(&target, "fines").await?;
     expect(&operator, "cluster health", 0, "2 topics are not served").await?;
     expect(&operator, "topic list", 0, "restoring").await?;
@@ -97,7 +97,7 @@ async fn an_unfinished_topic_is_not_backed_up_and_not_continued_after_an_erasure
     let data = data_files(&operator.home().join("b")).await?.remove(0);
     let (intact, restore) = (fs::read(&data)?, "backup restore b --topic fees --as old --yes");
     fs::write(&data, vec![0; intact.len()])?;
-    expect(&operator, restore, 1, "SHA-256").await?;
+    expect(&operator, restore, 1, "fails authentication").await?;
     fs::write(&data, intact)?;
     expect(&operator, "erase start --key key-1 --topic fees --wait --yes", 0, "").await?;
     expect(&operator, "backup create b", 0, "omits topic old").await?;

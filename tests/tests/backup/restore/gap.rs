@@ -86,8 +86,8 @@ async fn a_second_run_may_change_the_gap_until_a_partition_is_complete() -> Resu
     let data = data_files(&location).await?.remove(0);
     let intact = fs::read(&data)?;
     fs::write(&data, vec![0; intact.len()])?;
-    restore("a", 10, 1, "SHA-256").await?;
-    restore("b", 10, 1, "SHA-256").await?;
+    restore("a", 10, 1, "fails authentication").await?;
+    restore("b", 10, 1, "fails authentication").await?;
     fs::write(&data, intact)?;
     restore("a", 20, 0, "continuing").await?;
 

@@ -13,8 +13,8 @@ use quipu_types::{Offset, PartitionId};
 use super::source::View;
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, Object, Partition};
-use crate::reader::sha256;
 use crate::repository::{Folder, Repository};
+use crate::vault::encrypted_bytes;
 
 /// Number of partitions that are copied concurrently. Each has two objects in memory: one is read
 /// while the other is uploaded.
@@ -124,7 +124,8 @@ impl Copier<'_> {
     }
 
     async fn upload(&self, id: PartitionId, object: Object, content: Bytes) -> Result<Object> {
-        let object = Object { run: self.run.clone(), sha256: sha256(&content).await, ..object };
+        let sha256 = self.repository.objects.hash(&content).await;
+        let object = Object { run: self.run.clone(), sha256, ..object };
         let path = self.repository.path(Folder::Data, &object.name(id));
         self.repository.objects.put(&path, content).await?;
         self.update_progress(|uploaded| {
@@ -211,7 +212,7 @@ impl Hole<'_> {
             }
             // Growing by doubling would copy the content, and could exceed the size of an object.
             if bytes_with_next > READ_BYTES as usize {
-                content.reserve_exact(OBJECT_BYTES.saturating_sub(content.len()));
+                content.reserve_exact(encrypted_bytes(OBJECT_BYTES).saturating_sub(content.len()));
             }
 
             let batch = self.next_batch()?;

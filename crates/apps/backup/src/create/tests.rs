@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Created, Run};
 use crate::repository::{Folder, backup_name};
+use crate::vault::{Key, Vault};
 use crate::{Error, Keep, Manifest, Observer, PartitionReader, Prune, Repository, Result};
 use model::{COMPACTED, Cluster, Connection, PLAIN, TOMBSTONE_MS};
 
@@ -39,6 +40,7 @@ impl Bench {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let objects = Objects::open(dir.path().to_str().unwrap()).await.unwrap();
+        let objects = Vault::new(objects, Some(Key::generate()));
         let repository = Repository { objects, cluster: ClusterId::default() };
         Self { _dir: dir, repository, cluster: Rc::default() }
     }
@@ -285,10 +287,12 @@ async fn a_damaged_manifest_stops_a_prune_but_not_the_next_backup() {
     for (change, message) in cases {
         let mut bad = good.clone();
         change(&mut bad);
+        repository.delete(Folder::Backups, &name).await.unwrap();
         repository.save(Folder::Backups, &name, &bad).await.unwrap();
         let error = bench.prune(0).await.err().unwrap().to_string();
         assert!(error.contains(message), "{error}");
     }
+    repository.delete(Folder::Backups, &name).await.unwrap();
     repository.save(Folder::Backups, &name, &good).await.unwrap();
     let file = repository.url(Folder::Backups, &name);
     let stored = std::fs::read(&file).unwrap();
@@ -297,7 +301,7 @@ async fn a_damaged_manifest_stops_a_prune_but_not_the_next_backup() {
         let mut flipped = stored.clone();
         flipped[at] ^= 1;
         std::fs::write(&file, flipped).unwrap();
-        assert!(repository.manifest(time).await.ok().is_none_or(|it| it == good), "byte {at}");
+        assert!(repository.manifest(time).await.is_err(), "byte {at}");
     }
     assert_eq!(bench.create().await.uploaded_objects, 2);
     bench.prune(0).await.unwrap().run(&Silent).await.unwrap();

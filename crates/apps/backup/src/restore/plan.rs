@@ -153,9 +153,21 @@ impl Plan {
             repository,
         };
 
+        plan.warn_about_missing_backup().await?;
         plan.plan_topics().await?;
         plan.plan_scope(client, &backups, observer).await?;
         Ok(plan)
+    }
+
+    /// Without `--at`, the choice of the backup has already failed in this case.
+    async fn warn_about_missing_backup(&mut self) -> Result<()> {
+        let result = self.repository.check_latest().await;
+        let Err(Error::MissingManifest { url, .. }) = result else { return result };
+        self.warnings.push(format!(
+            "the newest backup is missing ({url}), so repeat the erasures and the revocations of \
+             tokens since the newest one that `quipu backup list` shows"
+        ));
+        Ok(())
     }
 
     /// Moves the topics from the manifest to `topics`, with the settings that they would get.

@@ -1,11 +1,21 @@
 //! Arguments of `quipu backup`.
 
+use std::path::PathBuf;
+
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_types::ClusterId;
 
 /// `quipu backup`.
 #[derive(Debug, Subcommand)]
 pub enum BackupVerb {
+    /// Writes a new key for backups to a file that only you can read.
+    ///
+    /// Keep a copy in another place: no backup can be restored without its key.
+    #[command(after_help = "Example:\n  quipu backup keygen backup.key")]
+    Keygen {
+        /// The file to write, which must not exist.
+        file: PathBuf,
+    },
     /// Saves one instant of the running cluster.
     ///
     /// A backup has events, positions, queues, schemas and users. The command copies only what
@@ -13,9 +23,10 @@ pub enum BackupVerb {
     #[command(after_help = "Examples:\n  quipu backup create /mnt/backups\n  \
         quipu backup create s3://acme/quipu --keep 7d --keep-daily 30 --exclude 'metrics.*'")]
     Create {
-        /// A directory, or s3://BUCKET/PREFIX with the credentials in the AWS_* variables. Keep it
-        /// private: a backup contains all events.
+        /// A directory, or s3://BUCKET/PREFIX with the credentials in the AWS_* variables.
         location: String,
+        #[command(flatten)]
+        key: BackupKey,
         /// Save only the settings of these topics, without events and positions. `*` matches any
         /// text. May be repeated.
         #[arg(long, value_name = "PATTERN")]
@@ -75,6 +86,19 @@ pub struct BackupLocation {
     /// The cluster that was backed up, if the location has backups of several.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub key: BackupKey,
+}
+
+/// The key of the backups in a location.
+#[derive(Debug, Args)]
+pub struct BackupKey {
+    /// The key that encrypts and authenticates the backups, from `quipu backup keygen`.
+    #[arg(long, env = "QUIPU_BACKUP_KEY_FILE", value_name = "FILE")]
+    pub backup_key_file: Option<PathBuf>,
+    /// Use backups without a key. Anyone with access to the location can read and forge them.
+    #[arg(long, conflicts_with = "backup_key_file")]
+    pub unencrypted: bool,
 }
 
 /// `quipu backup restore`.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use quipu_types::ClusterId;
 
+use super::backup::BackupKey;
+
 /// `quipu export`.
 #[derive(Debug, Args)]
 pub struct TopicExportArgs {
@@ -30,6 +32,8 @@ pub struct TopicExportArgs {
     /// The cluster whose backups to read, if the location has several.
     #[arg(long, requires = "backup", value_name = "ID")]
     pub cluster: Option<ClusterId>,
+    #[command(flatten)]
+    pub key: BackupKey,
 }
 
 /// `quipu import`.

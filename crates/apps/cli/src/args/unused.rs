@@ -20,7 +20,8 @@ pub(super) const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-pub(super) const WITHOUT_CONNECTION: [&str; 22] = [
+pub(super) const WITHOUT_CONNECTION: [&str; 23] = [
+    "backup keygen",
     "backup list",
     "backup prune",
     "backup verify",
@@ -108,6 +109,11 @@ pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::E
         && let Some(flag) = find_given_flag(&["config", "set"])
     {
         format!("--{flag} has no effect on `quipu {command}` without --local")
+    } else if !is_given("backup")
+        && let Some(command) = find_command(&["erase", "export"])
+        && let Some(flag) = find_given_flag(&["backup_key_file", "unencrypted"])
+    {
+        format!("--{flag} has no effect on `quipu {command}` without --backup")
     } else {
         return Ok(());
     };
@@ -132,6 +138,7 @@ mod tests {
             ("doctor --dir d --token-file t", "--token-file has no effect on `quipu doctor --dir`"),
             ("node health --local --servers a:1", "--servers has no effect"),
             ("node drain 2 --config quipu.toml", "--config has no effect on `quipu node drain`"),
+            ("export fees --backup-key-file k", "no effect on `quipu export` without --backup"),
             ("serve -o json", "only one output format"),
             ("-o json sink run f", "only one output format"),
             ("recover --dir d -o raw", "only -o table and -o json"),

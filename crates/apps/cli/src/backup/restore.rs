@@ -24,7 +24,7 @@ const PARTITIONS_PER_ROW: usize = 12;
 
 pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     let request = request(&args)?;
-    let repository = open(&args.source.location, args.source.cluster).await?;
+    let repository = open(&args.source.location, args.source.cluster, &args.source.key).await?;
     let client = connect::client(global).await?;
 
     let bar = Bar::count("checking the backup");

@@ -30,7 +30,7 @@ pub(super) async fn export(
     out: &mut dyn Write,
 ) -> anyhow::Result<Counts> {
     let at = backup::parse_at(args.at.as_deref())?;
-    let repository = backup::open(location, args.cluster).await?;
+    let repository = backup::open(location, args.cluster, &args.key).await?;
     let search = newest_backup_with(&repository, &args.topic, at);
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
