@@ -198,6 +198,8 @@ REFUSED = [
     ({"replicas": "3"}, "want integer"),
     ({"replicas": 2}, "2 nodes cannot tolerate a failure"),
     ({"backup": {"url": "gs://acme"}}, "/backup/url"),
+    ({"backup": {"url": "s3://acme"}}, "backup.keySecret"),
+    ({"backup": {"url": "s3://acme", "keySecret": "key", "unencrypted": True}}, "but not both"),
     ({"backup": {"url": "/backup"}}, "backup.volumeClaim"),
     ({"backup": {"url": "s3://acme", "volumeClaim": "backups"}}, "backup.volumeClaim"),
     ({"backup": {"url": "s3://acme", "schedule": "hourly"}}, "/backup/schedule"),

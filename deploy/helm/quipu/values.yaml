@@ -268,6 +268,10 @@ backup:
   keepDaily: 30
   # -- Patterns of topics whose events and positions are not saved.
   exclude: []
+  # -- Secret whose `backup.key` is the file from `quipu backup keygen`. Required with `url`, unless `unencrypted` is set.
+  keySecret: ""
+  # -- Writes backups without a key. Anyone with access to the location can read and forge them.
+  unencrypted: false
   # -- Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and `AWS_REGION` or `AWS_ENDPOINT_URL`.
   s3Secret: ""
   # -- ConfigMap whose `ca.crt` has the CA of the S3 server, if that is not a public one.

@@ -185,7 +185,8 @@ def scenario_scheduled_backup(kube: Release) -> None:
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups", "namespace": kube.namespace},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     })
-    location = ("backup.url=/backup", "backup.volumeClaim=backups")
+    kube.kubectl("create", "secret", "generic", "backup-key", f"--from-file={CHART.parents[2]}/tests/golden/backup.key")
+    location = ("backup.url=/backup", "backup.volumeClaim=backups", "backup.keySecret=backup-key")
     before = kube.containers()
     with Load(kube, running=3):
         kube.upgrade(*location, "backup.tokenSecret=saver", "backup.schedule=* * * * *")

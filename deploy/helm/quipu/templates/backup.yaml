@@ -9,6 +9,9 @@
 {{- if not .schedule }}
 {{- fail "backup.schedule is missing: set it to a cron expression" }}
 {{- end }}
+{{- if eq (empty .keySecret) (empty .unencrypted) }}
+{{- fail "backup.keySecret: name a Secret with the key from `quipu backup keygen`, or set backup.unencrypted=true, but not both" }}
+{{- end }}
 {{- $env := list (dict "name" "QUIPU_SERVERS" "value" (include "quipu.podServers" $)) }}
 {{- $volumes := list }}
 {{- $mounts := list }}
@@ -32,7 +35,13 @@
 {{- $mounts = concat $mounts (include "quipu.secretMount" "s3-ca" | fromYamlArray) }}
 {{- $env = append $env (dict "name" "SSL_CERT_FILE" "value" "/etc/quipu-s3-ca/ca.crt") }}
 {{- end }}
+{{- with .keySecret }}
+{{- $volumes = concat $volumes (include "quipu.secretVolume" (list "backup-key" (quote .)) | fromYamlArray) }}
+{{- $mounts = concat $mounts (include "quipu.secretMount" "backup-key" | fromYamlArray) }}
+{{- $env = append $env (dict "name" "QUIPU_BACKUP_KEY_FILE" "value" "/etc/quipu-backup-key/backup.key") }}
+{{- end }}
 {{- $args := list "backup" "create" .url }}
+{{- if .unencrypted }}{{ $args = append $args "--unencrypted" }}{{ end }}
 {{- if .keep }}
 {{- $args = concat $args (list "--keep" .keep "--keep-daily" (int .keepDaily | toString)) }}
 {{- end }}

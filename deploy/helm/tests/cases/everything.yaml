@@ -142,6 +142,7 @@ kafka:
 backup:
   url: s3://acme/quipu
   exclude: ["logs.*"]
+  keySecret: quipu-backup-key
   s3Secret: quipu-s3
   caConfigMap: internal-ca
   tokenSecret: quipu-backup

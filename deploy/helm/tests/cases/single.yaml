@@ -10,4 +10,4 @@ resources:
     cpu: 100m
     memory: 256Mi
 insecure: true
-backup: {url: /backup, volumeClaim: backups, keep: ""}
+backup: {url: /backup, volumeClaim: backups, unencrypted: true, keep: ""}
