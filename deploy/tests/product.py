@@ -126,8 +126,7 @@ class Product:
     def variables(self) -> frozenset[str]:
         """Environment variables that Quipu reads."""
         settings = {"QUIPU_" + key.replace(".", "__").replace("-", "_").upper() for key in self.reference}
-        verbs = self.verb("serve"), self.verb("connection"), self.verb("export")
-        return frozenset(settings.union(*(it.variables for it in verbs)))
+        return frozenset(settings | self.verb("serve").variables | self.verb("connection").variables)
 
     @cached_property
     def routes(self) -> frozenset[str]:

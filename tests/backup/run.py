@@ -21,6 +21,7 @@ sys.path.append(str(HERE.parent / "kafka"))
 import clients
 import install
 import seaweed
+import write_once
 from cluster import NODES, Cluster
 from failover import Counter, stop_counters
 from node import ROOT, Process, assert_equal, until
@@ -111,7 +112,8 @@ class Drill(Cluster):
             counter.wait_for_progress()
             self.started, acks = starter.lines(), list(counter.acks)
             committed = self.offsets("confluent-group")
-            self.quipu("backup", "create", self.s3.url)
+            with write_once.proxy(self.s3.address) as endpoint:
+                self.run(["quipu", "backup", "create", self.s3.url], AWS_ENDPOINT_URL=endpoint)
         starter.kill()
         stop_counters([counter])
         self.wait_read(self.publish("lost", 20))

@@ -4,6 +4,7 @@ mod clients;
 mod create;
 mod erase;
 mod export;
+mod keys;
 mod point;
 mod restore;
 mod state;

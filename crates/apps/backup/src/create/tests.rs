@@ -1,5 +1,6 @@
 //! Create, verify and prune on a real directory, with a model in place of the cluster.
 
+mod keys;
 mod model;
 
 use std::cell::RefCell;

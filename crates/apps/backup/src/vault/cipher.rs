@@ -30,9 +30,18 @@ pub(super) fn content_bytes(file_bytes: u64) -> u64 {
 }
 
 /// Encrypts in place.
-pub(super) fn encrypt(secret: &[u8], name: &str, mut buffer: Vec<u8>) -> Vec<u8> {
+pub(super) fn encrypt(secret: &[u8], name: &str, buffer: Vec<u8>) -> Vec<u8> {
     let mut header = [HEADER_LENGTH; HEADER_BYTES];
     rand::fill(&mut header[1..]).expect("the system has a source of randomness");
+    encrypt_with(header, secret, name, buffer)
+}
+
+fn encrypt_with(
+    header: [u8; HEADER_BYTES],
+    secret: &[u8],
+    name: &str,
+    mut buffer: Vec<u8>,
+) -> Vec<u8> {
     let key = file_key(secret, name, &header);
 
     let mut content_end = buffer.len();
@@ -102,6 +111,9 @@ fn segments(
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::digest::{SHA256, digest};
+    use base64::prelude::{BASE64_STANDARD, Engine};
+
     use super::*;
 
     const SECRET: &[u8] = &[7; 32];
@@ -118,6 +130,18 @@ mod tests {
             assert!(decrypt(SECRET, "a", file) == Some(content), "{bytes} bytes");
         }
         assert_ne!(encrypt(SECRET, "a", Vec::new()), encrypt(SECRET, "a", Vec::new()));
+    }
+
+    /// The header and the hash are those of a file from the Python package `tink` 1.16.1.
+    #[test]
+    fn a_file_of_three_segments_is_the_one_that_tink_writes() {
+        let decode = |text: &str| BASE64_STANDARD.decode(text).unwrap();
+        let secret = decode("bKRaEOMTNtS6MVrGNTGsentl6Ywo3WNvC17x9BLugVE=");
+        let header = decode("KG81MM/Ie5bDilU3ZQi4ez/8tyD8XfdKCQBbrc/LWM/3mSrrvm46hg==");
+        let hash = decode("T0p6OU3aiHiKfGfaprmJlFOIyCDdmUT2WHecN12mFXI=");
+
+        let file = encrypt_with(header.try_into().unwrap(), &secret, "a", vec![0; 2 << 20]);
+        assert_eq!(digest(&SHA256, &file).as_ref(), hash.as_slice());
     }
 
     #[test]
