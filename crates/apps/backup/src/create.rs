@@ -15,12 +15,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_client::Client;
 use quipu_client::framework::with_jitter;
-use quipu_types::erasure::Erasure;
 use quipu_types::{ErrorCode, TimestampMs};
 
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, VERSION};
-use crate::repository::{Folder, Repository, backup_name, erasure_name, time_text};
+use crate::repository::{Folder, Repository, backup_name, time_text};
 use crate::vault::Vault;
 use crate::verify::Summary;
 use copy::{Copier, Uploaded};
@@ -258,16 +257,7 @@ impl<'a> Run<'a> {
             return Err(Error::InvalidResponse { what: "the id of another cluster".to_owned() });
         }
 
-        for erasure in &point.erasures {
-            if !manifest.lock().erased.contains(&erasure.into()) {
-                let saved = Erasure { findings: Vec::new(), ..erasure.clone() };
-                match repository.save(Folder::Erasures, &erasure_name(erasure.into()), &saved).await
-                {
-                    Ok(()) | Err(Error::Exists { .. }) => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        }
+        repository.save_missing_erasures(&point.erasures).await?;
 
         plan::exclude(&mut point.manifest, self.exclude, *observer);
         plan::advance(&mut manifest.lock(), point, *observer);

@@ -46,8 +46,9 @@ pub enum Error {
     )]
     DamagedManifest { url: String, why: String },
     #[error(
-        "{url} is damaged: {why}; replace it with an intact copy, or delete it and repeat that \
-         erasure after a restore"
+        "{url} is damaged: {why}; without it, this backup would bring back erased events; choose \
+         a backup from after that erasure, or delete what is left of the file and run `quipu \
+         backup create` in its cluster, which writes it again"
     )]
     DamagedErasure { url: String, why: String },
     #[error(

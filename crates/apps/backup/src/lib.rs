@@ -8,6 +8,7 @@
 //! - Start reading at [`manifest`]. `docs/formats/backup.md` describes the files.
 
 mod create;
+mod erasures;
 mod error;
 mod latest;
 pub mod manifest;

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use crate::error::{Error, NOT_AUTHENTIC, Result};
 use crate::manifest::{ErasureId, InvalidManifest, Manifest};
+use crate::reader::MISSING;
 use crate::vault::Vault;
 
 /// Maximum size of a JSON file, such as a manifest, after decompression. This is enough for a
@@ -149,15 +150,15 @@ impl Repository {
 
     /// The saved erasures whose records may still be in the objects of a backup.
     pub async fn later_erasures(&self, manifest: &Manifest) -> Result<Arc<[Erasure]>> {
-        let mut saved = self.list(Folder::Erasures).await?;
-        for id in &manifest.erased {
-            saved.remove(&erasure_name(*id));
-        }
-
         let mut erasures = Vec::new();
-        for name in saved.keys() {
-            let file = self.read_document(Folder::Erasures, name).await?;
-            let url = self.url(Folder::Erasures, name);
+        for name in self.later_erasure_names(manifest).await? {
+            let url = self.url(Folder::Erasures, &name);
+            let file = match self.read_document(Folder::Erasures, &name).await {
+                Err(error) if error.is_not_found() => {
+                    return Err(Error::DamagedErasure { url, why: MISSING.to_owned() });
+                }
+                result => result?,
+            };
             let erasure = parse_erasure(&file).map_err(|why| Error::DamagedErasure { url, why })?;
             erasures.push(with_earlier_topics(erasure, manifest));
         }

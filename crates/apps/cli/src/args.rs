@@ -47,7 +47,7 @@ pub use cluster::{
 };
 pub use dlq::{DeadLetterArgs, DlqVerb};
 pub use doctor::DoctorArgs;
-pub use erase::{EraseArgs, EraseVerb};
+pub use erase::{EraseArgs, EraseVerb, SaveErasureArgs};
 pub use events::{BenchArgs, PubArgs, RangeArgs, ReplayArgs, SubArgs};
 pub use export::{ImportArgs, TopicExportArgs};
 pub use flow::{FlowVerb, InstanceFilter, InstanceId, InstanceTargets, InstancesArgs, StartArgs};

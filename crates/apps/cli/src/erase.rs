@@ -5,12 +5,14 @@ use std::io::Read;
 
 use anyhow::Context;
 use bytes::Bytes;
+use quipu_backup::Repository;
 use quipu_client::{Client, ErasureReceipt, ErrorCode, NewErasure, TimestampMs};
 use quipu_insight::decode::Decoder;
 use quipu_insight::encode::encode_keys;
 use quipu_worker::DeadLetters;
 
-use crate::args::{EraseArgs, EraseVerb, Format, Global};
+use crate::args::{EraseArgs, EraseVerb, Format, Global, SaveErasureArgs};
+use crate::backup::{self, Bar};
 use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::output::{counted, optional};
@@ -25,7 +27,15 @@ pub fn run(global: &Global, verb: EraseVerb) -> anyhow::Result<()> {
         let client = connect::client(global).await?;
         match verb {
             EraseVerb::Start(args) => start(global, &client, args).await,
-            EraseVerb::Show { id, wait } => show(global, &client, id, wait).await,
+            EraseVerb::Show { id, wait, save } => {
+                let repositories = Box::pin(open_backups(&client, &save)).await?;
+                if !repositories.is_empty() {
+                    // An unknown number gets its own error.
+                    client.admin().erasure(id).await?;
+                }
+                save_in(&repositories, &client, id).await?;
+                show(global, &client, id, wait).await
+            }
             EraseVerb::List => list(global, &client.admin().list_erasures().await?),
         }
     }))
@@ -34,6 +44,7 @@ pub fn run(global: &Global, verb: EraseVerb) -> anyhow::Result<()> {
 async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Result<()> {
     let admin = client.admin();
     let keys = read_keys(&args)?;
+    let repositories = Box::pin(open_backups(client, &args.save)).await?;
     let mut request =
         NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
     let ErasureReceipt { keys: key_count, topics, .. } =
@@ -68,7 +79,47 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
     let confirmed = NewErasure { topics, validate_only: false, ..request };
     let id = admin.start_erasure(confirmed).await?.id;
     output::note(&format!("erasure {id} has started"));
+    save_in(&repositories, client, id).await?;
     show(global, client, id, args.wait).await
+}
+
+/// Opens this cluster's backups in each location, which checks the locations and the key.
+async fn open_backups(
+    client: &Client,
+    args: &SaveErasureArgs,
+) -> anyhow::Result<Vec<(String, Repository)>> {
+    let mut repositories = Vec::new();
+    for location in &args.backup {
+        let cluster = client.cluster_id().and_then(|id| id.parse().ok());
+        let repository = backup::open(location, cluster, &args.key).await?;
+        repository.backups().await?;
+        repositories.push((location.clone(), repository));
+    }
+    Ok(repositories)
+}
+
+/// Attempts every location, and returns the first error.
+async fn save_in(
+    repositories: &[(String, Repository)],
+    client: &Client,
+    id: u64,
+) -> anyhow::Result<()> {
+    let mut outcome = Ok(());
+    for (location, repository) in repositories {
+        let bar = Bar::count("saving the erasure");
+        let result = bar.during(Box::pin(repository.save_erasure(client, id, &bar))).await;
+        drop(bar);
+
+        let state = if result.is_ok() { "saved" } else { "not saved" };
+        output::note(&format!("erasure {id} is {state} in {location}"));
+        outcome = outcome.and(result);
+    }
+    outcome.with_context(|| {
+        format!(
+            "erasure {id} is in effect, but a restore would undo it until you run `quipu erase \
+             show {id} --backup LOCATION`"
+        )
+    })
 }
 
 /// The keys as publishers encode them, with every version of the subjects `TOPIC-key`.

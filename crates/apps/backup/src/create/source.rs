@@ -106,10 +106,7 @@ impl ClusterView {
             ..Manifest::default()
         };
 
-        let mut erasures = Vec::new();
-        for json in &point.erasures {
-            erasures.push(serde_json::from_str(json).map_err(|_| invalid("erasure"))?);
-        }
+        let erasures = crate::erasures::parse(&point.erasures)?;
         Ok(Point { manifest, erasures, pause: point.pause })
     }
 

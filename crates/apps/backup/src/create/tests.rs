@@ -251,6 +251,25 @@ async fn an_erasure_replaces_only_its_objects_unless_the_cluster_has_forgotten_o
 }
 
 #[tokio::test]
+async fn a_lost_erasure_is_detected_and_the_next_backup_saves_it_again() {
+    let bench = Bench::new().await;
+    let repository = &bench.repository;
+    bench.append(PLAIN, 0..10);
+    bench.create().await;
+    let older = bench.newest().await;
+    bench.cluster.borrow_mut().erase(3);
+    bench.create().await;
+
+    repository.delete(Folder::Erasures, "1-0").await.unwrap();
+    let result = repository.later_erasures(&older).await;
+    assert!(matches!(result, Err(Error::DamagedErasure { .. })), "{result:?}");
+    assert!(repository.later_erasures(&bench.newest().await).await.unwrap().is_empty());
+
+    bench.create().await;
+    bench.check().await;
+}
+
+#[tokio::test]
 async fn a_quiet_topic_does_not_collect_an_object_for_each_backup() {
     let bench = Bench::new().await;
     for key in 0..17 {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
+use super::backup::BackupKey;
+
 /// `quipu erase …`.
 #[derive(Debug, Subcommand)]
 pub enum EraseVerb {
@@ -28,6 +30,8 @@ pub enum EraseVerb {
         /// Wait until the erasure is complete, and then settle the erased dead letters.
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        save: SaveErasureArgs,
     },
     /// Lists the last erasures.
     #[command(alias = "ls")]
@@ -56,10 +60,23 @@ pub struct EraseArgs {
     /// Wait until the erasure is complete, and then settle the erased dead letters.
     #[arg(long)]
     pub wait: bool,
+    #[command(flatten)]
+    pub save: SaveErasureArgs,
     /// Only check the request, and list its topics.
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
+}
+
+/// Where an erasure is saved.
+#[derive(Debug, Args)]
+pub struct SaveErasureArgs {
+    /// Save the erasure in this backup location now, so that no restore brings the events back.
+    /// May be repeated.
+    #[arg(long, value_name = "LOCATION")]
+    pub backup: Vec<String>,
+    #[command(flatten)]
+    pub key: BackupKey,
 }
