@@ -1,5 +1,7 @@
 //! `quipu erase`. The erased key and its values contain [`MARKER`].
 
+mod places;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -1,0 +1,150 @@
+//! Walks the table of `docs/how-to/erase.md` that lists where a record or its key can be.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail, ensure};
+use quipu_client::NewRecord;
+use quipu_testkit::until;
+
+use super::{Bench, MARKER, WAIT, marked};
+
+const PAGE: &str = include_str!("../../../../docs/how-to/erase.md");
+const TOPICS: [&str; 2] = ["jobs", "jobs.dlq"];
+const STORES: [&str; 2] = ["people", "people.snapshots"];
+const SETTINGS: [&str; 4] = [
+    "audit.enabled=true",
+    "storage.checkpoint-interval=500ms",
+    "storage.retention-interval=200ms",
+    "storage.journal-time-kept=1s",
+];
+
+#[derive(Clone, Copy, Debug)]
+enum Removal {
+    Erasure,
+    Trim,
+}
+
+fn documented_places() -> Result<Vec<&'static str>> {
+    let (_, table) = PAGE.split_once("| Place |").context("the table of places")?;
+    let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
+    Ok(rows.filter_map(|row| row.split('|').nth(1)).map(str::trim).collect())
+}
+
+/// Gives each topic two events with the marker, and then one without.
+async fn fill(bench: &Bench) -> Result<()> {
+    for topic in TOPICS {
+        bench.run(&format!("topic create {topic} --partitions 1")).await?;
+        let producer = bench.client.producer().build()?;
+        for key in [MARKER, MARKER, "Ford"] {
+            drop(producer.enqueue(NewRecord::new(topic, key).key(key).header("name", key)).await?);
+        }
+        producer.flush().await?;
+    }
+    bench.run("queue create work --topic jobs --from start").await?;
+
+    for store in STORES {
+        bench.run(&format!("topic create {store} --partitions 1 --config streams=on")).await?;
+        bench.run(&format!("stream append {store} {MARKER} {{}} --type Born")).await?;
+        // The message of this failure has the stream's name.
+        let conflict = ["stream", "delete", store, MARKER, "--expect", "7", "--yes"];
+        let ended = bench.operator.run(&conflict).await?;
+        ensure!(ended.stderr.contains("is at revision 1"), "{ended:?}");
+        bench.run(&format!("stream delete {store} {MARKER} --yes")).await?;
+        bench.run(&format!("stream append {store} Ford {{}} --type Born")).await?;
+    }
+    Ok(())
+}
+
+fn dead_letter(key: &str, offset: &str) -> NewRecord {
+    NewRecord::new("jobs.dlq", key)
+        .key(key)
+        .header("quipu-dlq-topic", "jobs")
+        .header("quipu-dlq-partition", "0")
+        .header("quipu-dlq-offset", offset)
+}
+
+async fn erase(bench: &Bench, location: &str) -> Result<()> {
+    let start = format!("erase start --key {MARKER} --topic jobs,people --wait --yes");
+    bench.expect(&format!("{start} --backup {location}"), 0, "erasure 1 is saved").await?;
+    let exported = bench.run(&format!("export jobs --backup {location}")).await?;
+    ensure!(exported.contains("Ford") && !exported.contains(MARKER), "{exported}");
+
+    // Receivers had these records before the erasure. Only the second dead letter is stored.
+    bench.client.publish(dead_letter(MARKER, "1")).await?;
+    bench.client.publish(dead_letter("Ford", "2")).await?;
+    let letters = bench.events("jobs.dlq").await?;
+    ensure!(letters.len() == 2, "{letters:?}");
+    Ok(())
+}
+
+async fn trim(bench: &Bench) -> Result<()> {
+    for topic in TOPICS.into_iter().chain(STORES) {
+        bench.run(&format!("topic trim {topic} -p 0 --before 2 --force --yes")).await?;
+    }
+    Ok(())
+}
+
+/// Waits until no file in a directory has the marker.
+async fn becomes_clean(dir: &Path) -> Result<()> {
+    ensure!(dir.is_dir(), "{dir:?} does not exist");
+    until("clean files", WAIT, || async move {
+        let found = marked(dir)?;
+        ensure!(found.is_empty(), "these files have the marker: {found:?}");
+        Ok(())
+    })
+    .await
+}
+
+async fn has_only_other_keys(bench: &Bench, command: &str) -> Result<()> {
+    let text = bench.run(&format!("{command} --until end -o json")).await?;
+    ensure!(text.contains("Ford") && !text.contains(MARKER), "{text}");
+    Ok(())
+}
+
+async fn check(bench: &Bench, backups: &Path, place: &str) -> Result<()> {
+    let node = bench.cluster.nodes()[0].dir();
+    match place {
+        "segments" => becomes_clean(&node.join("data/partitions")).await,
+        "journal" => becomes_clean(&node.join("data/journal")).await,
+        "indexes" => becomes_clean(&node.join("data/index")).await,
+        "audit log" => becomes_clean(&node.join("data/audit")).await,
+        "other files of a node" => becomes_clean(node).await,
+        "queues" => has_only_other_keys(bench, "sub jobs --queue work").await,
+        "dead letters" => has_only_other_keys(bench, "replay jobs.dlq --from start").await,
+        "snapshots of a store" => {
+            has_only_other_keys(bench, "replay people.snapshots --from start").await
+        }
+        "backups" => becomes_clean(backups).await,
+        _ => bail!("this place needs a check"),
+    }
+}
+
+async fn walk(removal: Removal) -> Result<()> {
+    let bench = Bench::start(1, &SETTINGS).await?;
+    let backups = tempfile::tempdir()?;
+    // A search of encrypted files would prove nothing.
+    let location = format!("{} --unencrypted", backups.path().display());
+    Box::pin(fill(&bench)).await?;
+    bench.run(&format!("backup create {location}")).await?;
+    ensure!(marked(backups.path())?.len() >= TOPICS.len() + STORES.len());
+
+    match removal {
+        Removal::Erasure => Box::pin(erase(&bench, &location)).await?,
+        Removal::Trim => trim(&bench).await?,
+    }
+    bench.run(&format!("backup create {location}")).await?;
+    bench.run(&format!("backup prune {location} --keep 0s --grace 0s")).await?;
+
+    for place in documented_places()? {
+        Box::pin(check(&bench, backups.path(), place)).await.context(place)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn no_place_has_a_record_or_its_key_after_an_erasure_or_a_trim() -> Result<()> {
+    for removal in [Removal::Erasure, Removal::Trim] {
+        Box::pin(walk(removal)).await.with_context(|| format!("{removal:?}"))?;
+    }
+    Ok(())
+}
