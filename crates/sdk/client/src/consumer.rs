@@ -372,7 +372,8 @@ impl Consumer {
     /// Records the delivery of a message. Returns `None` if its chunk is stale.
     fn hand_out(&self, id: PartitionId, generation: u64, offset: u64) -> Option<Handle> {
         let (loss_reason, metrics) = self.table.hand_out(id, generation, offset)?;
-        Some(Handle { table: self.table.clone(), id, offset, loss_reason, metrics })
+        let fetched_at = self.cursor.as_ref().expect("the offset is from a chunk").chunk.fetched_at;
+        Some(Handle { table: self.table.clone(), id, offset, fetched_at, loss_reason, metrics })
     }
 }
 

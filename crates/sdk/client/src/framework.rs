@@ -17,6 +17,7 @@ pub use crate::metrics::{Consuming, SkipReason, skipped};
 use crate::position::NO_LEADER_EPOCH;
 pub use crate::queue::calls::type_filter;
 pub use crate::reader::cursor::Undecodable;
+pub use crate::reader::removals::{Removals, is_removed};
 pub use crate::record::REDRIVE_TIMESTAMP;
 pub use crate::tasks::{Task, spawn_detached, spawn_owned};
 use crate::{Client, Error, ErrorCode, NewTopic, Record, Result, TopicId, TopicPartition};

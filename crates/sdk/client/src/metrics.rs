@@ -104,6 +104,10 @@ pub enum SkipReason {
     Undecodable,
     /// The service has no handler for the events' type.
     UnknownType,
+    /// A sink would copy the events to a topic in which they have been.
+    Loop,
+    /// The settings of a sink omit the events.
+    Filtered,
 }
 
 impl SkipReason {
@@ -115,6 +119,8 @@ impl SkipReason {
             Self::DeadLetter => "dead-letter",
             Self::Undecodable => "undecodable",
             Self::UnknownType => "unknown-type",
+            Self::Loop => "loop",
+            Self::Filtered => "filtered",
         }
     }
 }
@@ -233,6 +239,7 @@ pub fn describe() {
         "Events that a reader skipped, by service, topic and reason. removed: deleted before they \
          were read; reset: the reader's policy was to continue at the end; redriven: sent again \
          for another group; dead-letter: a dead letter that only a pattern matched; undecodable: \
-         no reader can decode them; unknown-type: the service has no handler for their type."
+         no reader can decode them; unknown-type: the service has no handler for their type; \
+         loop: a sink would copy them back; filtered: the settings of a sink omit them."
     );
 }

@@ -18,6 +18,7 @@ mod lock_ahead;
 mod locks;
 mod nack;
 mod queue;
+mod recheck;
 mod retries;
 mod work;
 
@@ -25,6 +26,7 @@ pub use attempt::Attempt;
 use group::GroupWork;
 pub use nack::{Nack, retry_errors};
 use queue::QueueWork;
+use recheck::Recheck;
 pub use retries::Retries;
 use work::Work;
 
@@ -58,6 +60,7 @@ const HANDLERS_TIMEOUT: Duration = Duration::from_secs(20);
 ///   only in memory.
 /// - An open [`crate::Breaker`] makes events wait, as [`Nack::defer`] does, because an outage of a
 ///   dependency is no reason to dead-letter events.
+/// - An event that was erased or trimmed after its fetch is not retried, and gets no dead letter.
 /// - A dead letter never produces another dead letter. If it cannot be handled, it stays open.
 /// - A dead letter is skipped if the subscription matches its topic only through a pattern.
 ///   Otherwise a group would handle events that it and other groups have dead-lettered. To handle
@@ -107,6 +110,7 @@ pub struct Worker {
     /// The settings that the application gave, as the keys and values of a queue's settings.
     settings: BTreeMap<String, String>,
     is_flow: bool,
+    is_sink: bool,
 }
 
 impl Worker {
@@ -122,6 +126,7 @@ impl Worker {
             handlers_timeout,
             settings: BTreeMap::new(),
             is_flow: false,
+            is_sink: false,
         }
     }
 
@@ -133,6 +138,13 @@ impl Worker {
     #[doc(hidden)]
     pub fn for_flow(self) -> Self {
         Self { is_flow: true, ..self }
+    }
+
+    /// For `quipu-sinks`, whose events leave the cluster: an event is handled only if a recent fetch
+    /// has returned it, and the run fails if that cannot be checked.
+    #[doc(hidden)]
+    pub fn for_sink(self) -> Self {
+        Self { is_sink: true, ..self }
     }
 
     fn with_settings(mut self, settings: impl IntoIterator<Item = (&'static str, String)>) -> Self {
@@ -232,7 +244,15 @@ impl Worker {
         stopping: watch::Sender<bool>,
         on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Self { builder, retries, letter_template, handlers_timeout, settings, is_flow } = self;
+        let Self {
+            builder,
+            retries,
+            letter_template,
+            handlers_timeout,
+            settings,
+            is_flow,
+            is_sink,
+        } = self;
         let subscription = builder.queue_subscription()?;
         // The setting `order` is accepted, because a group always keeps the order by key.
         let queue_option = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
@@ -289,7 +309,8 @@ impl Worker {
         let consumer = Box::pin(builder.for_worker().join()).await?;
         on_joined(consumer.state());
         let work = new_work(consumer.group().into(), consumer.processing_timeout());
-        Box::pin(GroupWork { work, retries, letter_template }.run(consumer, stop, handlers_timeout))
-            .await
+        let recheck = Recheck::new(&client, is_sink);
+        let group_work = GroupWork { work, retries, recheck, letter_template };
+        Box::pin(group_work.run(consumer, stop, handlers_timeout)).await
     }
 }

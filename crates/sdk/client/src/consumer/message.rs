@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_types::PartitionId;
 use tokio::time::Instant;
@@ -123,8 +124,9 @@ impl Deref for Message {
 #[derive(Debug)]
 pub struct Handle {
     pub(super) table: Arc<Table>,
-    pub(super) id: PartitionId,
-    pub(super) offset: u64,
+    pub(crate) id: PartitionId,
+    pub(crate) offset: u64,
+    pub(super) fetched_at: Instant,
     pub(super) loss_reason: LossReason,
     pub(super) metrics: Consuming,
 }
@@ -138,6 +140,11 @@ impl Handle {
     /// See [`Message::ack_later`].
     pub fn ack_later(&self) {
         self.table.ack_later(self.id, &self.loss_reason, self.offset);
+    }
+
+    /// The time since the message was fetched.
+    pub fn age(&self) -> Duration {
+        self.fetched_at.elapsed()
     }
 
     /// Whether the message can no longer be acknowledged.

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_types::PartitionId;
 use quipu_types::record::ValidatedBatch;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::{Error, Result};
 
@@ -30,6 +31,7 @@ pub(crate) struct Chunk {
     pub(crate) end: Option<u64>,
     /// Address of the node that sent the batches.
     pub(crate) address: Arc<str>,
+    pub(crate) fetched_at: Instant,
     /// Releases the buffer space once the chunk has been read.
     pub(crate) reservation: Option<BufferReservation>,
 }
@@ -247,6 +249,7 @@ mod tests {
             next: 0,
             end: None,
             address: "n1:1".into(),
+            fetched_at: Instant::now(),
             reservation: None,
         }
     }

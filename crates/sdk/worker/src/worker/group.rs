@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::attempt::Attempt;
 use super::nack::{Nack, NackAction};
+use super::recheck::Recheck;
 use super::retries::Retries;
 use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_TIMEOUT, Work};
 use crate::dead_letters::{FailureDetails, is_for_others, is_letter, placeholder};
@@ -25,6 +26,7 @@ const OWNERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct GroupWork<H> {
     pub(super) work: Work<H>,
     pub(super) retries: Retries,
+    pub(super) recheck: Recheck,
     /// The template for the dead-letter topic.
     pub(super) letter_template: Arc<str>,
 }
@@ -101,9 +103,15 @@ where
         let crashes = handle.crash_count();
         let mut history =
             FailureHistory { failures: crashes, first_failed_at: (crashes > 0).then(wall) };
+        let mut is_retry = false;
         loop {
             let is_alone = handle.is_suspect();
             let Some(turn) = self.wait_for_turn(&handle, is_alone).await else { return Ok(()) };
+            let skipping = self.recheck.skip(&event.topic, &handle, is_retry);
+            if skipping.await.map_err(RunError::Consumer)? {
+                return Ok(());
+            }
+
             let has_begun = handle.begin(is_alone).await;
             if !has_begun {
                 // The partition's new owner handles the event.
@@ -118,6 +126,7 @@ where
             if self.wait_for_retry(pause, &handle).await == RetryWait::Interrupted {
                 return Ok(());
             }
+            is_retry = true;
         }
     }
 

@@ -253,7 +253,14 @@ mod tests {
         let generation = table.lock().owned[&id].generation;
         let event = |offset| {
             let (loss_reason, metrics) = table.hand_out(id, generation, offset).unwrap();
-            Handle { table: table.clone(), id, offset, loss_reason, metrics }
+            Handle {
+                table: table.clone(),
+                id,
+                offset,
+                fetched_at: Instant::now(),
+                loss_reason,
+                metrics,
+            }
         };
         (0..10).map(event).collect()
     }

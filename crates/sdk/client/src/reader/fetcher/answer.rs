@@ -171,6 +171,7 @@ impl Fetcher {
             next,
             end,
             address,
+            fetched_at: self.started_at + now,
             reservation: None,
         });
         Ok(())
