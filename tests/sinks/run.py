@@ -77,6 +77,7 @@ def a_webhook_gets_signed_events_after_an_outage_and_a_failover(cluster: Cluster
     cluster.quipu("schema", "register", "partner-value.avsc")
     process = sink.start("--metrics", metrics, OLD=old, NEW=new)
     logs(process, "redirects are not followed")
+    assert_equal(cluster.run(["curl", "--silent", "--noproxy", "*", f"{metrics}/health/ready"]), ["failing"])
     cluster.kill(leader := cluster.leader_of("partner"))
     server.status = 204
     sink.publish(100)
@@ -172,6 +173,25 @@ def opensearch_indexes_each_event_once_and_only_bad_events_become_dead_letters(c
     assert_equal([it["_source"]["value"] for it in hits], [event["value"]])
 
 
+def opensearch_has_the_last_event_of_each_key_until_its_tombstone(cluster: Cluster) -> None:
+    search = OpenSearch(cluster)
+    search.start()
+    sink = Sink(cluster, "patients", elasticsearch={"url": search.url, "id": "key"})
+    sink.publish(200)
+    sink.publish_one("an event without a key")
+    long_key = "k" * 600
+    sink.publish_one(f"--key={long_key}", "too long for an id")
+    for key in ["K-0", long_key, "unknown"]:
+        sink.publish_one(f"--key={key}", "--tombstone")
+
+    sink.wait(sink.start())
+
+    search.call("POST", "patients/_refresh")
+    hits = search.call("GET", "patients/_search?size=100")["hits"]["hits"]
+    assert_equal({it["_id"]: it["_source"]["value"]["n"] for it in hits}, {f"K-{it}": 150 + it for it in range(1, 50)})
+    assert_equal([dict(it["headers"])["quipu-dlq-error-type"] for it in cluster.events("patients.dlq")], ["no-key"])
+
+
 def a_topic_is_copied_to_another_cluster(cluster: Cluster) -> None:
     with Node() as other:
         other.quipu("topic", "create", "copy", "-c", "cleanup-policy=compact")
@@ -189,6 +209,7 @@ TESTS = [
     files_in_s3_have_each_record_once_after_kills,
     files_of_a_recreated_topic_are_not_taken_for_duplicates,
     opensearch_indexes_each_event_once_and_only_bad_events_become_dead_letters,
+    opensearch_has_the_last_event_of_each_key_until_its_tombstone,
     a_topic_is_copied_to_another_cluster,
 ]
 

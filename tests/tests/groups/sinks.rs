@@ -1,5 +1,7 @@
 //! `quipu sink run` loses no event. `tests/sinks/run.py` tests it with other vendors' programs.
 
+mod faults;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;

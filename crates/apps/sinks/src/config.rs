@@ -1,6 +1,7 @@
 //! The file that defines sinks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -53,6 +54,8 @@ pub(crate) struct WebhookConfig {
     pub(crate) tls_ca: Option<PathBuf>,
     pub(crate) timeout: Option<Period>,
     pub(crate) concurrency: Option<usize>,
+    pub(crate) max_attempts: Option<NonZeroU32>,
+    pub(crate) reject: Option<Vec<u16>>,
 }
 
 #[derive(Deserialize)]
@@ -69,6 +72,9 @@ pub(crate) struct ElasticsearchConfig {
     pub(crate) url: Template,
     pub(crate) index: Option<String>,
     #[serde(default)]
+    pub(crate) id: DocumentId,
+    pub(crate) max_attempts: Option<NonZeroU32>,
+    #[serde(default)]
     pub(crate) headers: BTreeMap<String, Template>,
     pub(crate) tls_ca: Option<PathBuf>,
     pub(crate) timeout: Option<Period>,
@@ -81,6 +87,15 @@ pub(crate) struct TopicConfig {
     pub(crate) sample: Option<Sample>,
     pub(crate) delayed: Option<Delayed>,
     pub(crate) cluster: Option<ClusterConfig>,
+}
+
+/// What a document of Elasticsearch stands for.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DocumentId {
+    #[default]
+    Event,
+    Key,
 }
 
 /// What a topic sink does with delayed events, whose cancellations it cannot copy.
@@ -180,6 +195,11 @@ impl Entry {
             && !(1..=CONCURRENCY_MAX).contains(count)
         {
             return Err(format!("concurrency is {count}; it must be 1 to {CONCURRENCY_MAX}"));
+        }
+        if let Kind::Webhook(WebhookConfig { reject: Some(statuses), .. }) = &kind
+            && let Some(status) = statuses.iter().find(|it| !(400..600).contains(*it))
+        {
+            return Err(format!("reject has the status {status}; each must be 400 to 599"));
         }
 
         Ok((Subscription { name, topics, from, dead_letters }, kind))
@@ -281,6 +301,7 @@ mod tests {
             ("b", "topic: {to: y, sample: 0.1}", "such as 0.5%"),
             ("b", "topic: {to: y, sample: NaN%}", "such as 0.5%"),
             ("b", "webhook: {url: u, secret: hidden, concurrency: 0}", "1 to 256"),
+            ("b", "webhook: {url: u, secret: hidden, reject: [200]}", "400 to 599"),
             ("b", "webhook: {uri: u, secret: hidden}", "unknown field `uri`"),
         ] {
             let first = "{name: a, topics: [t], file: {to: x}}";

@@ -1,17 +1,26 @@
 //! Indexes events with the bulk API of Elasticsearch and OpenSearch.
 
-use quipu_client::{Consumer, Record, RecordHeader, Result};
+use std::time::Duration;
+
+use aws_lc_rs::digest;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use parking_lot::Mutex;
+use quipu_client::{Consumer, Error, Message, Record, RecordHeader, Result};
 use quipu_insight::decode::{Form, Resolved};
 use quipu_insight::document::{Envelope, time};
+use quipu_types::dead_letters::origin;
+use quipu_types::stream::DELETED_HEADER;
 use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use serde_json::value::RawValue;
+use tokio::time::{Instant, sleep};
 
-use crate::config::ElasticsearchConfig;
+use crate::attempts::{Attempts, EXHAUSTED, Fault};
+use crate::config::{DocumentId, ElasticsearchConfig};
 use crate::error::Cause;
 use crate::http::{self, Endpoint};
-use crate::source::{PAUSE_MIN, Source, event_id, next_batch};
+use crate::source::{Source, event_id, next_batch};
 
 /// Maximum size of a bulk response. It is large, because its errors may quote the documents of the
 /// request.
@@ -25,11 +34,15 @@ const INDEX_ERRORS: [&str; 3] =
 pub(crate) struct Elasticsearch {
     endpoint: Endpoint,
     index: String,
+    id: DocumentId,
+    attempts: Mutex<Attempts>,
 }
 
-/// An event with its two lines of a request.
+/// An event with its lines of a request.
 struct Action<'r> {
-    event: &'r Record,
+    event: &'r Message,
+    index: String,
+    id: String,
     lines: String,
 }
 
@@ -38,6 +51,10 @@ enum BulkResult {
     /// One item for each action.
     Items(Vec<Item>),
     TooLarge,
+    Failed {
+        why: String,
+        retry_after: Duration,
+    },
 }
 
 /// Unlike in the record document, each field has one type, as the mapping of an index requires.
@@ -62,8 +79,10 @@ struct BulkResponse {
 }
 
 #[derive(Deserialize)]
-struct Item {
-    index: Outcome,
+#[serde(rename_all = "lowercase")]
+enum Item {
+    Index(Outcome),
+    Delete(Outcome),
 }
 
 #[derive(Deserialize)]
@@ -82,7 +101,7 @@ struct ItemError {
 
 impl Elasticsearch {
     pub(crate) fn new(config: &ElasticsearchConfig) -> Result<Self, Cause> {
-        let ElasticsearchConfig { url, index, headers, tls_ca, timeout } = config;
+        let ElasticsearchConfig { url, index, id, max_attempts, headers, tls_ca, timeout } = config;
         let mut endpoint = Endpoint::new(url, headers, tls_ca.as_deref(), *timeout)?;
         let path = format!("{}/_bulk", endpoint.url.path().trim_end_matches('/'));
         endpoint.url.set_path(&path);
@@ -92,27 +111,57 @@ impl Elasticsearch {
         if index.is_empty() || !index.replace("{topic}", "").chars().all(is_allowed) {
             return Err(Cause::setting("index", "use only a-z, 0-9, `.`, `-`, `_` and {topic}"));
         }
-        Ok(Self { endpoint, index })
+        Ok(Self { endpoint, index, id: *id, attempts: Mutex::new(Attempts::new(*max_attempts)) })
     }
 
     pub(crate) async fn run(&self, source: &Source, consumer: &mut Consumer) -> Result<()> {
         while !source.stop.is_cancelled() {
             let batch = next_batch(consumer).await?;
             let mut actions = Vec::new();
-            for event in batch.iter().filter(|it| source.selects(it)) {
+            for event in &batch {
+                if !source.selects(event) {
+                    event.ack_later();
+                    continue;
+                }
+                let Some(id) = self.id_of(event) else {
+                    let why = "the event has no key, which the setting `id: key` requires";
+                    source.reject(event, "no-key", why).await?;
+                    event.ack_later();
+                    continue;
+                };
                 let schemas = source.decoder.try_resolve(event).await?;
-                actions.push(Action { event, lines: self.lines(event, &schemas) });
+                actions.push(self.action(event, id, &schemas));
             }
 
             self.deliver(source, actions).await?;
-            for message in &batch {
-                message.ack_later();
-            }
+            source.clear_failure();
         }
         Ok(())
     }
 
-    fn lines(&self, event: &Record, schemas: &Resolved) -> String {
+    fn id_of(&self, event: &Record) -> Option<String> {
+        if self.id == DocumentId::Key {
+            return event.key.as_deref().map(key_id);
+        }
+        let mut id = event_id(event);
+        id.truncate(id.floor_char_boundary(ID_BYTES_MAX));
+        Some(id)
+    }
+
+    fn action<'r>(&self, event: &'r Message, id: String, schemas: &Resolved) -> Action<'r> {
+        let index = self.index.replace("{topic}", &event.topic).to_lowercase();
+        let address = json!({"_index": index, "_id": id});
+
+        let deletes_stream = event.is_in_store && event.header(DELETED_HEADER).is_some();
+        let lines = if self.id == DocumentId::Key && (event.value.is_none() || deletes_stream) {
+            format!("{}\n", json!({"delete": address}))
+        } else {
+            format!("{}\n{}\n", json!({"index": address}), Self::document(event, schemas))
+        };
+        Action { event, index, id, lines }
+    }
+
+    fn document(event: &Record, schemas: &Resolved) -> String {
         let decoded = schemas.value(event);
         let object =
             decoded.as_ref().filter(|it| it.form != Form::Text && it.text.starts_with('{'));
@@ -132,26 +181,31 @@ impl Elasticsearch {
             headers: event.headers.iter().map(format_header).collect(),
             envelope: Envelope::of(event),
         };
-        let document = serde_json::to_string(&document).expect("a document can be serialized");
-
-        let index = self.index.replace("{topic}", &event.topic);
-        let id = event_id(event);
-        let id = &id[..id.floor_char_boundary(ID_BYTES_MAX)];
-        format!("{}\n{document}\n", json!({"index": {"_index": index.to_lowercase(), "_id": id}}))
+        serde_json::to_string(&document).expect("a document can be serialized")
     }
 
-    /// Returns when each event is indexed or has a dead letter.
+    /// Returns when each event is acknowledged, or is left to the next owner of its partition.
     async fn deliver(&self, source: &Source, actions: Vec<Action<'_>>) -> Result<()> {
-        if actions.is_empty() {
-            return Ok(());
-        }
-
         // A stack, so the first half of a divided request is sent first.
         let mut requests = vec![actions];
-        let mut pause = PAUSE_MIN;
+        let mut is_retry = false;
         while let Some(mut actions) = requests.pop() {
-            let failure = match self.post(&actions).await {
-                Ok(BulkResult::Items(items)) => settle(source, &mut actions, items).await?,
+            if is_retry {
+                // The next owner may have indexed later events of the same keys.
+                actions.retain(|it| !it.event.handle.is_leaving());
+            }
+            let mut actions = without_removed(source, actions).await?;
+            if actions.is_empty() {
+                continue;
+            }
+
+            let (why, retry_after) = match self.post(&actions).await {
+                Ok(BulkResult::Items(items)) => {
+                    let Some(why) = self.settle(source, &mut actions, items).await? else {
+                        continue;
+                    };
+                    (why, Duration::ZERO)
+                }
                 Ok(BulkResult::TooLarge) if actions.len() > 1 => {
                     let second_half = actions.split_off(actions.len() / 2);
                     requests.extend([second_half, actions]);
@@ -160,17 +214,65 @@ impl Elasticsearch {
                 Ok(BulkResult::TooLarge) => {
                     let why = "the server returned 413; increase its http.max_content_length";
                     source.reject(actions[0].event, "too-large", why).await?;
-                    None
+                    actions[0].event.ack_later();
+                    continue;
                 }
-                Err(why) => Some(why),
+                Ok(BulkResult::Failed { why, retry_after }) => (why, retry_after),
+                Err(why) => (why, Duration::ZERO),
             };
 
-            if let Some(why) = failure {
-                source.back_off(&mut pause, why).await?;
-                requests.push(actions);
-            }
+            let pause = self.attempts.lock().pause(retry_after, Instant::now());
+            source.record_failure(why, pause);
+            source.stop.run_until_cancelled(sleep(pause)).await.ok_or(Error::Closed)?;
+            requests.push(actions);
+            is_retry = true;
         }
         Ok(())
+    }
+
+    /// Keeps only the actions that must be retried, and returns the error of one of them.
+    async fn settle(
+        &self,
+        source: &Source,
+        actions: &mut Vec<Action<'_>>,
+        items: Vec<Item>,
+    ) -> Result<Option<String>> {
+        // All items have the same time, so one that is accepted shows that the index works.
+        let now = Instant::now();
+        let mut failure = None;
+        for (action, item) in std::mem::take(actions).into_iter().zip(items) {
+            let event = action.event;
+            let position = origin(&event.topic, event.partition, event.offset);
+            let Some(Outcome { status, error: ItemError { kind, reason } }) = item.failure() else {
+                self.attempts.lock().accept(&position, now);
+                // The retry of an earlier event would undo this one.
+                let replaced =
+                    actions.extract_if(.., |it| it.id == action.id && it.index == action.index);
+                for delivered in replaced.map(|it| it.event).chain([event]) {
+                    source.record_delivery(1);
+                    delivered.ack_later();
+                }
+                continue;
+            };
+
+            let reason = reason.unwrap_or_default();
+            let why = format!("cannot index {}: {status} {kind}: {reason:.300}", event.topic);
+            // The other statuses concern a whole index or shard, even if others accept events.
+            let is_exhausted = Fault::of_status(status) == Fault::Failed
+                && status != 400
+                && self.attempts.lock().fail(&position, Fault::Failed, now).is_none();
+            if is_exhausted {
+                source.reject(event, EXHAUSTED, &why).await?;
+            } else if status == 400 && !INDEX_ERRORS.contains(&&*kind) {
+                source.reject(event, &kind, &reason).await?;
+            } else {
+                failure = Some(why);
+                actions.push(action);
+                continue;
+            }
+            event.ack_later();
+        }
+        Ok(failure.filter(|_| !actions.is_empty()))
     }
 
     async fn post(&self, actions: &[Action<'_>]) -> Result<BulkResult, String> {
@@ -183,7 +285,9 @@ impl Elasticsearch {
             return Ok(BulkResult::TooLarge);
         }
         if !response.status().is_success() {
-            return Err(self.endpoint.describe_response(response).await);
+            let retry_after = http::requested_pause(&response);
+            let why = self.endpoint.describe_response(response).await;
+            return Ok(BulkResult::Failed { why, retry_after });
         }
 
         let body = http::read(response, RESPONSE_BYTES_MAX).await.map_err(describe_error)?;
@@ -204,25 +308,36 @@ fn format_header(header: &RecordHeader) -> String {
     format!("{}={}", header.key(), value.unwrap_or_default())
 }
 
-/// Keeps only the actions that must be retried, and returns the error of one of them.
-async fn settle(
-    source: &Source,
-    actions: &mut Vec<Action<'_>>,
-    items: Vec<Item>,
-) -> Result<Option<String>> {
-    let mut failure = None;
-    for (Action { event, lines }, item) in std::mem::take(actions).into_iter().zip(items) {
-        let Outcome { status, error: ItemError { kind, reason } } = item.index;
-        let reason = reason.unwrap_or_default();
-        match status {
-            200..300 => source.record_delivery(1),
-            400 if !INDEX_ERRORS.contains(&&*kind) => source.reject(event, &kind, &reason).await?,
-            _ => {
-                let topic = &event.topic;
-                failure = Some(format!("cannot index {topic}: {status} {kind}: {reason:.300}"));
-                actions.push(Action { event, lines });
+impl Item {
+    fn failure(self) -> Option<Outcome> {
+        match self {
+            // The document, or its index, does not exist.
+            Self::Delete(Outcome { status: 404, .. }) => None,
+            Self::Index(outcome) | Self::Delete(outcome) => {
+                if (200..300).contains(&outcome.status) { None } else { Some(outcome) }
             }
         }
     }
-    Ok(failure)
+}
+
+/// The key itself if it is a valid id that cannot be taken for a hash, and otherwise its hash.
+fn key_id(key: &[u8]) -> String {
+    const PREFIX: &str = "sha256:";
+    if let Ok(text) = str::from_utf8(key)
+        && (1..=ID_BYTES_MAX).contains(&text.len())
+        && !text.starts_with(PREFIX)
+    {
+        return text.to_owned();
+    }
+    format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, key)))
+}
+
+async fn without_removed<'r>(source: &Source, actions: Vec<Action<'r>>) -> Result<Vec<Action<'r>>> {
+    let mut kept = Vec::new();
+    for action in actions {
+        if !source.skip_removed(&action.event.topic, &action.event.handle).await? {
+            kept.push(action);
+        }
+    }
+    Ok(kept)
 }

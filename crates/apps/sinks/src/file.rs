@@ -89,6 +89,9 @@ impl Files {
                     || file.handles.first().is_some_and(|handle| handle.is_leaving())
             };
             self.write(source, consumer, is_due).await?;
+            if self.blocked_files().next().is_none() {
+                source.clear_failure();
+            }
         }
         self.write(source, consumer, |_| true).await
     }
@@ -153,7 +156,7 @@ impl Files {
         stream::iter(due)
             .map(async |(name, partition)| {
                 let was_blocked = partition.blocked.is_some();
-                partition.write(source, &is_due).await?;
+                partition.write(source, &name.topic, &is_due).await?;
                 // `pause` and `resume` fail only if the partition is no longer assigned, and then
                 // there is nothing to do.
                 if partition.blocked.is_some() {
@@ -177,6 +180,7 @@ impl Partition {
     async fn write(
         &mut self,
         source: &Source,
+        topic: &str,
         is_due: &impl Fn(&PendingFile) -> bool,
     ) -> Result<()> {
         if let Some(Blocked { retry_at, .. }) = self.blocked {
@@ -190,13 +194,15 @@ impl Partition {
         }
 
         while self.has_due(is_due)
-            && let Some(file) = self.pending.pop_front()
+            && let Some(mut file) = self.pending.pop_front()
         {
-            let lines = Bytes::from(file.lines);
+            let mut lines = Bytes::from(file.lines);
             let mut pause = PAUSE_MIN;
-            while let Err(error) = self.folder.append(lines.clone()).await {
+            loop {
+                drop_removed(source, topic, &mut lines, &mut file.handles).await?;
+                let Err(error) = self.folder.append(lines.clone()).await else { break };
                 if matches!(error, AppendError::Diverged { .. } | AppendError::Damaged(_)) {
-                    source.record_failure(error);
+                    source.record_failure(error, PAUSE_MAX);
                     let since = self.blocked.map_or_else(Instant::now, |it| it.since);
                     let retry_at = Instant::now() + since.elapsed().clamp(PAUSE_MIN, PAUSE_MAX);
                     self.blocked = Some(Blocked { since, retry_at });
@@ -214,6 +220,33 @@ impl Partition {
         self.blocked = None;
         Ok(())
     }
+}
+
+/// Drops the records that were erased or trimmed. Each has one line and one handle.
+async fn drop_removed(
+    source: &Source,
+    topic: &str,
+    lines: &mut Bytes,
+    handles: &mut Vec<Arc<Handle>>,
+) -> Result<()> {
+    let mut are_removed = Vec::new();
+    for handle in &*handles {
+        are_removed.push(source.skip_removed(topic, handle).await?);
+    }
+    if !are_removed.contains(&true) {
+        return Ok(());
+    }
+
+    let mut kept_lines = Vec::new();
+    let records = lines.split_inclusive(|byte| *byte == b'\n').zip(std::mem::take(handles));
+    for ((line, handle), is_removed) in records.zip(are_removed) {
+        if !is_removed {
+            kept_lines.extend_from_slice(line);
+            handles.push(handle);
+        }
+    }
+    *lines = kept_lines.into();
+    Ok(())
 }
 
 impl PendingFile {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Certificate, Client, RequestBuilder, Response, Url, redirect};
 
+use crate::attempts::EVENT_PAUSE_MAX;
 use crate::config::{Period, Template};
 use crate::error::Cause;
 
@@ -77,6 +78,13 @@ impl Endpoint {
         let colon = if body.trim().is_empty() { "" } else { ": " };
         format!("{} returned {status}{colon}{}{advice}", self.origin, body.trim())
     }
+}
+
+/// The header `retry-after` if it is a number of seconds, and otherwise zero.
+pub(crate) fn requested_pause(response: &Response) -> Duration {
+    let text = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
+    let seconds = text.and_then(|it| it.parse().ok()).unwrap_or(0);
+    EVENT_PAUSE_MAX.min(Duration::from_secs(seconds))
 }
 
 /// The body, cut off at `bytes_max`.

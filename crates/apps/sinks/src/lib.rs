@@ -1,10 +1,12 @@
 //! The sinks of `quipu sink run`, which deliver events to webhooks, files, Elasticsearch and topics.
 //!
 //! - Must not know: the internals of a cluster. Each sink is an ordinary consumer group.
-//! - Invariants: an event is acknowledged only after the target has accepted it, or its dead letter
-//!   is stored; an outage of a target creates no dead letter; files contain each record once.
+//! - Invariants: an event is acknowledged only after the target has accepted it, its dead letter is
+//!   stored, or it is counted as skipped; a target that is busy or down causes no dead letter; an
+//!   event is sent only if a recent fetch has returned it; files contain each record once.
 //! - Start reading at [`Sinks`].
 
+mod attempts;
 mod config;
 mod elasticsearch;
 mod error;

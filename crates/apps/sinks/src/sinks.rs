@@ -1,9 +1,11 @@
 //! Starts, restarts and stops the sinks of one process.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use quipu_client::framework::cluster_replaced;
 use quipu_client::{Client, Consumer};
 use quipu_events::ServiceState;
@@ -27,6 +29,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Sinks {
     sinks: Vec<(Arc<Source>, Kind)>,
     stop: CancellationToken,
+    /// The names of the sinks whose last start has failed with a permanent error.
+    unstartable: Mutex<BTreeSet<String>>,
 }
 
 impl Sinks {
@@ -37,14 +41,17 @@ impl Sinks {
         for (subscription, kind) in config.0 {
             sinks.push((Arc::new(Source::new(client, subscription, stop.clone())?), kind));
         }
-        Ok(Self { sinks, stop })
+        Ok(Self { sinks, stop, unstartable: Mutex::default() })
     }
 
-    /// Ready while every sink is a member of its group.
+    /// Ready while every sink is a member of its group, and none is failing.
     pub fn state(&self) -> ServiceState {
         let weakest = self.sinks.iter().map(|(source, _)| source.membership()).min();
         if self.stop.is_cancelled() {
             return ServiceState::Stopping;
+        }
+        if self.sinks.iter().any(|(source, _)| source.is_failing()) {
+            return ServiceState::Failing;
         }
         match weakest {
             None | Some(Membership::NeverJoined) => ServiceState::Starting,
@@ -53,8 +60,9 @@ impl Sinks {
         }
     }
 
-    /// Delivers events until `stop` resolves, a sink cannot start, or a cluster is replaced. In
-    /// each case all sinks finish their current deliveries and commit.
+    /// Delivers events until `stop` resolves, no sink can start, or a cluster is replaced. In
+    /// each case all sinks finish their current deliveries and commit. It is an error if a sink
+    /// could not start until the end.
     pub async fn run(&self, stop: impl Future) -> Result<(), Error> {
         let running = join_all(self.sinks.iter().map(async |(source, kind)| {
             let _stops_others = self.stop.clone().drop_guard();
@@ -64,7 +72,7 @@ impl Sinks {
             };
             let sink = source.name().to_owned();
             tokio::select! {
-                result = supervise(source, kind) => result.map_err(|cause| Error { sink, cause }),
+                result = self.supervise(source, kind) => result.map_err(|cause| Error { sink, cause }),
                 error = cluster_replaced(&source.client) => Err(Error { sink, cause: error.into() }),
                 () = overdue => {
                     tracing::warn!("sink {sink} did not finish; its next start repeats some events");
@@ -80,27 +88,49 @@ impl Sinks {
         let (results, ()) = tokio::join!(running, stopping);
         results.into_iter().collect()
     }
-}
 
-/// After an error, starts the sink again at its group's position. It returns only a permanent error
-/// before the first join, or a replaced target. Any other error may be due to one event, which must
-/// not stop the other sinks.
-async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
-    let mut pause = PAUSE_MIN;
-    while !source.stop.is_cancelled() {
-        match deliver(source, kind).await {
-            Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
-            Err(cause @ Cause::TargetReplaced(_)) => return Err(cause),
-            Err(cause)
-                if cause.is_temporary() || source.membership() != Membership::NeverJoined =>
-            {
-                // This fails only at a stop, which also ends the loop.
-                _ = source.back_off(&mut pause, cause).await;
+    /// After an error, starts the sink again at its group's position.
+    async fn supervise(&self, source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
+        let mut pause = PAUSE_MIN;
+        let mut start_error = None;
+        while !source.stop.is_cancelled() {
+            let cause = match deliver(source, kind).await {
+                Ok(()) => break,
+                Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {
+                    break;
+                }
+                Err(cause @ Cause::TargetReplaced(_)) => return Err(cause),
+                Err(cause) => cause,
+            };
+
+            let is_unstartable =
+                !cause.is_temporary() && source.membership() == Membership::NeverJoined;
+            if is_unstartable {
+                self.unstartable.lock().insert(source.name().to_owned());
+                if self.can_none_start() {
+                    return Err(cause);
+                }
+            } else {
+                self.unstartable.lock().remove(source.name());
             }
-            result => return result,
+
+            // This fails only at a stop, which also ends the loop.
+            _ = source.back_off(&mut pause, cause.to_string()).await;
+            start_error = is_unstartable.then_some(cause);
+        }
+
+        match start_error {
+            Some(cause) if source.membership() == Membership::NeverJoined => Err(cause),
+            Some(_) | None => Ok(()),
         }
     }
-    Ok(())
+
+    fn can_none_start(&self) -> bool {
+        let unstartable = self.unstartable.lock();
+        self.sinks.iter().all(|(source, _)| {
+            unstartable.contains(source.name()) && source.membership() == Membership::NeverJoined
+        })
+    }
 }
 
 async fn deliver(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {

@@ -7,7 +7,7 @@ use aws_lc_rs::digest;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use metrics::{Counter, counter, describe_counter};
 use parking_lot::Mutex;
-use quipu_client::framework::{aliases_of, with_jitter};
+use quipu_client::framework::{Handle, Removals, SkipReason, aliases_of, skipped, with_jitter};
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Error, Message, Record,
     Result, Start,
@@ -28,6 +28,9 @@ const FAILURES: &str = "sink_failures_total";
 pub(crate) const PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a sink counts as failing after a retry was due. The retry never happens if its event was
+/// erased, or has moved to another process.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(60);
 /// How long an event may stay unacknowledged. This is the longest time that a group allows, because
 /// events stay unacknowledged throughout an outage of the target.
 const PROCESSING_TIMEOUT: Duration = Duration::from_secs(86_400);
@@ -54,6 +57,8 @@ pub(crate) struct Source {
     pub(crate) stop: CancellationToken,
     pub(crate) group: String,
     letters: DeadLetterWriter,
+    removals: Removals,
+    failing_until: Mutex<Option<Instant>>,
     consumer_state: Mutex<Option<watch::Receiver<ConsumerState>>>,
     warning: Mutex<Option<Warning>>,
     events: Counter,
@@ -89,6 +94,8 @@ impl Source {
             decoder: Decoder::new(client),
             stop,
             letters: DeadLetterWriter::new(client)?,
+            removals: Removals::new(client),
+            failing_until: Mutex::default(),
             consumer_state: Mutex::default(),
             warning: Mutex::default(),
             events: counter!(EVENTS, &labels),
@@ -119,6 +126,7 @@ impl Source {
 
     pub(crate) fn record_join(&self, state: watch::Receiver<ConsumerState>) {
         *self.consumer_state.lock() = Some(state);
+        self.clear_failure();
         let topics = self.subscription.topics.join(", ");
         tracing::info!("sink {}: reading {topics} as the group {}", self.name(), self.group);
     }
@@ -131,9 +139,10 @@ impl Source {
         if is_member { Membership::Active } else { Membership::Lost }
     }
 
-    /// Whether to deliver an event, by the same rules as a `Worker`.
+    /// Whether to deliver an event, by the same rules as a `Worker`. Otherwise it is counted.
     pub(crate) fn selects(&self, event: &Record) -> bool {
         if is_for_others(event, &self.group) {
+            self.record_skip(event, SkipReason::Redriven);
             return false;
         }
         if !is_letter(event) {
@@ -142,8 +151,30 @@ impl Source {
 
         // A dead letter is delivered only if the sink names its topic, and not through a pattern.
         let is_named = |name: &str| self.subscription.topics.iter().any(|topic| topic == name);
-        is_named(&event.topic)
-            || aliases_of(&self.client, &event.topic).iter().any(|alias| is_named(alias))
+        let is_selected = is_named(&event.topic)
+            || aliases_of(&self.client, &event.topic).iter().any(|alias| is_named(alias));
+        if !is_selected {
+            self.record_skip(event, SkipReason::DeadLetter);
+        }
+        is_selected
+    }
+
+    pub(crate) fn record_skip(&self, event: &Record, reason: SkipReason) {
+        skipped(self.client.service(), &event.topic, reason, 1);
+    }
+
+    /// Acknowledges an event that was erased or trimmed after its fetch, and returns whether it was.
+    /// Call it before each attempt.
+    pub(crate) async fn skip_removed(&self, topic: &str, handle: &Handle) -> Result<bool> {
+        self.removals.skip(topic, handle, Removals::RECENT).await
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.failing_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
+    pub(crate) fn clear_failure(&self) {
+        *self.failing_until.lock() = None;
     }
 
     pub(crate) fn record_delivery(&self, events: usize) {
@@ -157,8 +188,14 @@ impl Source {
         }
     }
 
-    pub(crate) fn record_failure(&self, why: impl Display) {
+    /// Reports a failure whose retry follows after `pause`.
+    pub(crate) fn record_failure(&self, why: impl Display, pause: Duration) {
         self.failures.increment(1);
+        let until = Instant::now() + pause + FAILURE_AGE_MAX;
+        let mut failing_until = self.failing_until.lock();
+        *failing_until = Some(until).max(*failing_until);
+        drop(failing_until);
+
         let mut warning = self.warning.lock();
         if warning.as_ref().is_none_or(|it| it.at.elapsed() >= WARNING_INTERVAL) {
             *warning = Some(Warning { at: Instant::now(), has_recovered: false });
@@ -168,7 +205,7 @@ impl Source {
 
     /// Reports a failure, waits for `pause`, and doubles it. Returns [`Error::Closed`] at a stop.
     pub(crate) async fn back_off(&self, pause: &mut Duration, why: impl Display) -> Result<()> {
-        self.record_failure(why);
+        self.record_failure(why, *pause);
         let wait = sleep(with_jitter(*pause));
         *pause = PAUSE_MAX.min(*pause * 2);
         self.stop.run_until_cancelled(wait).await.ok_or(Error::Closed)

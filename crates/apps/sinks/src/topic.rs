@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quipu_client::framework::SkipReason;
 use quipu_client::{
     Client, Consumer, Error, ErrorCode, Message, NewRecord, Producer, Record, Result, Security,
     TokenSource, framework, partition_for_key,
@@ -17,6 +18,8 @@ use crate::source::{PAUSE_MIN, Source, next_batch};
 
 /// The header with the position of a copy's original, such as `fees/3@17`.
 const COPY_HEADER: &str = "quipu-copy";
+/// The header with the topics in which a copy has been, each as `CLUSTER/TOPIC`, separated by spaces.
+const PATH_HEADER: &str = "quipu-copy-path";
 /// Headers that would make the readers of the target skip or misread a copy.
 const OMITTED_HEADERS: [&str; 3] = [DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
 /// Number of buckets into which keys are hashed for sampling. It is a prime, so that a sample is
@@ -27,6 +30,9 @@ pub(crate) struct Copier {
     client: Client,
     producer: Producer,
     target: Arc<str>,
+    /// The target as a part of [`PATH_HEADER`].
+    target_place: String,
+    source_cluster: String,
     partitions: u32,
     sample: Option<Sample>,
     delayed: Option<Delayed>,
@@ -54,6 +60,8 @@ impl Copier {
             return Err(invalid_target("a store, whose streams must not get copies"));
         }
         Ok(Self {
+            target_place: place_of(&client, to).await?,
+            source_cluster: source.client.cluster_id().unwrap_or_default(),
             client,
             producer,
             target: to.as_str().into(),
@@ -83,12 +91,13 @@ impl Copier {
             let batch = next_batch(consumer).await?;
             let mut pause = PAUSE_MIN;
             let (mut pending, unselected): (VecDeque<_>, _) =
-                batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
+                batch.into_iter().partition(|it| source.selects(it) && self.selects(source, it));
             for message in &unselected {
                 message.ack_later();
             }
 
             while !pending.is_empty() {
+                drop_removed(source, &mut pending).await?;
                 let Err(error) = self.copy(source, &mut pending).await else { break };
                 let why = format!("cannot copy to {}: {error}", self.target);
                 source.back_off(&mut pause, why).await?;
@@ -96,24 +105,48 @@ impl Copier {
                 // member may already have copied later events, so our copies would be out of order.
                 pending.retain(|it| !it.handle.is_leaving());
             }
+            source.clear_failure();
         }
         Ok(())
     }
 
-    fn selects(&self, event: &Record) -> bool {
+    /// Whether to copy an event. Otherwise it is counted.
+    fn selects(&self, source: &Source, event: &Record) -> bool {
+        let reason = if self.path_of(event).split(' ').any(|place| place == self.target_place) {
+            SkipReason::Loop
+        } else if !self.passes_filters(event) {
+            SkipReason::Filtered
+        } else {
+            return true;
+        };
+        source.record_skip(event, reason);
+        false
+    }
+
+    /// The topics in which an event has been, including its own.
+    fn path_of(&self, event: &Record) -> String {
+        let place = format!("{}/{}", self.source_cluster, event.topic);
+        match event.header_text(PATH_HEADER) {
+            Some(earlier) => format!("{earlier} {place}"),
+            None => place,
+        }
+    }
+
+    fn passes_filters(&self, event: &Record) -> bool {
         let offset = event.offset.to_be_bytes();
         let bucket = partition_for_key(event.key.as_deref().unwrap_or(&offset), BUCKETS);
         let percentile = 100.0 * f64::from(bucket) / f64::from(BUCKETS);
         let is_skipped = self.delayed == Some(Delayed::Skip) && is_delayed(event);
-        event.header(COPY_HEADER).is_none()
-            && !is_skipped
-            && self.sample.is_none_or(|Sample(percent)| percentile < percent)
+        !is_skipped && self.sample.is_none_or(|Sample(percent)| percentile < percent)
     }
 
     /// Leaves in `pending` the first event that failed and all later ones, even if they are stored.
     /// After the retry, the last copy of a key is therefore the copy of its last event.
     async fn copy(&mut self, source: &Source, pending: &mut VecDeque<Message>) -> Result<()> {
         self.partitions = self.producer.prepare(&self.target).await?;
+        self.target_place = place_of(&self.client, &self.target).await?;
+        // This follows the calls above, which wait while the target is down.
+        drop_removed(source, pending).await?;
 
         let mut deliveries = Vec::new();
         for event in &*pending {
@@ -149,7 +182,10 @@ impl Copier {
     /// A copy gets the current time, so that retention keeps it until it is read.
     fn copy_of(&self, event: &Record) -> NewRecord {
         let Record { topic, partition, offset, key, value, mut headers, .. } = event.clone();
-        let origin = origin(&topic, partition, offset);
+        let position = origin(&topic, partition, offset);
+        // A chain keeps the first position, which also identifies the duplicates of earlier sinks.
+        let origin = event.header_text(COPY_HEADER).map_or(position, str::to_owned);
+        headers.retain(|header| ![COPY_HEADER, PATH_HEADER].contains(&header.key()));
         headers.retain(|header| !OMITTED_HEADERS.contains(&header.key()));
         headers.retain(|header| !STORE_HEADERS.contains(&header.key()));
         // Records without a key keep their order only if they stay together. A delayed record has
@@ -158,7 +194,26 @@ impl Copier {
         let partition = if is_hashed { None } else { Some(partition % self.partitions) };
         NewRecord { topic: self.target.clone(), partition, key, value, headers, timestamp: None }
             .header(COPY_HEADER, origin)
+            .header(PATH_HEADER, self.path_of(event))
     }
+}
+
+/// The topic to which a name or an alias leads, as a part of [`PATH_HEADER`].
+async fn place_of(client: &Client, name: &str) -> Result<String> {
+    let topic = framework::topic(client, name).await?;
+    Ok(format!("{}/{}", client.cluster_id().unwrap_or_default(), topic.name))
+}
+
+async fn drop_removed(source: &Source, pending: &mut VecDeque<Message>) -> Result<()> {
+    let mut index = 0;
+    while let Some(event) = pending.get(index) {
+        if source.skip_removed(&event.topic, &event.handle).await? {
+            pending.remove(index);
+        } else {
+            index += 1;
+        }
+    }
+    Ok(())
 }
 
 fn is_delayed(event: &Record) -> bool {

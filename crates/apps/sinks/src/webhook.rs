@@ -1,6 +1,5 @@
 //! Posts each event, signed as in Standard Webhooks 1.0.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +15,14 @@ use quipu_worker::{Attempt, Nack, Worker};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::attempts::{Attempts, EXHAUSTED, Fault};
 use crate::config::WebhookConfig;
 use crate::error::Cause;
-use crate::http::Endpoint;
-use crate::source::{PAUSE_MIN, Source, event_id};
+use crate::http::{Endpoint, requested_pause};
+use crate::source::{Source, event_id};
 
 const CONCURRENCY: usize = 8;
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const REJECTIONS: &[u16] = &[400, 413, 415, 422];
 /// The shortest secret that the standard allows.
 const SECRET_BYTES_MIN: usize = 24;
 /// The standard forbids a dot in an id, because dots separate the signed parts.
@@ -32,36 +32,53 @@ pub(crate) struct Webhook {
     endpoint: Endpoint,
     keys: Vec<hmac::Key>,
     concurrency: usize,
-    /// The last failure of each deferred event, by the event's position. The worker limits the
-    /// number of deferred events.
-    deferrals: Mutex<HashMap<String, Deferral>>,
-}
-
-/// The last failure of an event, and the pause after it.
-struct Deferral {
-    failed_at: Instant,
-    pause: Duration,
+    /// The statuses that make an event a dead letter immediately.
+    rejections: Vec<u16>,
+    attempts: Mutex<Attempts>,
 }
 
 enum Outcome {
     Accepted,
     Rejected(String),
-    Failed { why: String, retry_after: Duration },
+    Failed(Failure),
+}
+
+struct Failure {
+    why: String,
+    fault: Fault,
+    retry_after: Duration,
+}
+
+impl Outcome {
+    fn without_response(fault: Fault, why: String) -> Self {
+        Self::Failed(Failure { why, fault, retry_after: Duration::ZERO })
+    }
 }
 
 impl Webhook {
     pub(crate) fn new(config: &WebhookConfig) -> Result<Self, Cause> {
-        let WebhookConfig { url, secret, headers, tls_ca, timeout, concurrency } = config;
+        let WebhookConfig {
+            url,
+            secret,
+            headers,
+            tls_ca,
+            timeout,
+            concurrency,
+            max_attempts,
+            reject,
+        } = config;
         Ok(Self {
             endpoint: Endpoint::new(url, headers, tls_ca.as_deref(), *timeout)?,
             keys: keys(&secret.expand("secret")?)?,
             concurrency: concurrency.unwrap_or(CONCURRENCY),
-            deferrals: Mutex::default(),
+            rejections: reject.as_deref().unwrap_or(REJECTIONS).to_vec(),
+            attempts: Mutex::new(Attempts::new(*max_attempts)),
         })
     }
 
     pub(crate) async fn run(self, source: &Arc<Source>) -> quipu_client::Result<()> {
         let worker = Worker::new(source.consumer().concurrency(self.concurrency))
+            .for_sink()
             .dead_letters(source.subscription.dead_letters.as_str());
         let shared = Arc::new((self, Arc::clone(source)));
         let handler = move |event: Attempt| {
@@ -78,34 +95,47 @@ impl Webhook {
     }
 
     async fn handle(&self, source: &Source, event: &Record) -> Result<(), Nack> {
-        let position = origin(&event.topic, event.partition, event.offset);
-        let last = self.deferrals.lock().remove(&position);
+        let sent_at = Instant::now();
+        let remaining_pause = self.attempts.lock().remaining_pause(sent_at);
+        if let Some(pause) = remaining_pause {
+            return Err(Nack::defer(pause, "the target is busy"));
+        }
 
-        let outcome = match self.post(source, event).await {
-            Ok(outcome) => outcome,
-            Err(why) => Outcome::Failed { why, retry_after: Duration::ZERO },
-        };
-        match outcome {
+        let position = origin(&event.topic, event.partition, event.offset);
+        match self.post(source, event).await {
             Outcome::Accepted => {
+                self.attempts.lock().accept(&position, sent_at);
                 source.record_delivery(1);
+                source.clear_failure();
                 Ok(())
             }
             Outcome::Rejected(why) => Err(Nack::dead_letter(why).with_error_type("rejected")),
-            Outcome::Failed { why, retry_after } => {
-                source.record_failure(format!("{position}: {why}"));
-                let pause = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last.pause * 2));
-                let mut deferrals = self.deferrals.lock();
-                // Drop old entries. If an event's partition has moved to another process, the event
-                // is not retried here, and nothing else would remove its entry.
-                deferrals.retain(|_, deferral| deferral.failed_at.elapsed() < 4 * PAUSE_MAX);
-                deferrals.insert(position, Deferral { failed_at: Instant::now(), pause });
-                Err(Nack::defer(with_jitter(pause).max(retry_after).min(PAUSE_MAX), why))
-            }
+            Outcome::Failed(failure) => Err(self.record_failure(source, &position, failure)),
         }
     }
 
-    async fn post(&self, source: &Source, event: &Record) -> Result<Outcome, String> {
-        let schemas = source.decoder.try_resolve(event).await.map_err(|it| it.to_string())?;
+    fn record_failure(&self, source: &Source, position: &str, failure: Failure) -> Nack {
+        let Failure { why, fault, retry_after } = failure;
+        let now = Instant::now();
+        let mut attempts = self.attempts.lock();
+        if fault == Fault::Busy {
+            attempts.pause(retry_after, now);
+        }
+
+        let Some(pause) = attempts.fail(position, fault, now) else {
+            source.clear_failure();
+            return Nack::dead_letter(why).with_error_type(EXHAUSTED);
+        };
+        let pause = with_jitter(pause).max(retry_after);
+        source.record_failure(format!("{position}: {why}"), pause);
+        Nack::defer(pause, why)
+    }
+
+    async fn post(&self, source: &Source, event: &Record) -> Outcome {
+        let schemas = match source.decoder.try_resolve(event).await {
+            Ok(schemas) => schemas,
+            Err(error) => return Outcome::without_response(Fault::Busy, error.to_string()),
+        };
         let body = serde_json::to_vec(&Document::decoded(event, &schemas))
             .expect("a document can be serialized");
         let id = utf8_percent_encode(&event_id(event), ESCAPED_IN_ID).to_string();
@@ -118,25 +148,25 @@ impl Webhook {
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds)
             .header("webhook-signature", signatures);
-        let response = request.send().await.map_err(|it| self.endpoint.describe_error(it))?;
+        let response = match request.send().await {
+            Ok(response) => response,
+            Err(error) => {
+                let fault = if error.is_connect() { Fault::Busy } else { Fault::Unreached };
+                return Outcome::without_response(fault, self.endpoint.describe_error(error));
+            }
+        };
 
         let status = response.status().as_u16();
-        let retry_after = requested_pause(&response).unwrap_or_default();
+        let retry_after = requested_pause(&response);
         // Read the body even after a success, because the connection is reused only if its body was
         // read.
         let why = self.endpoint.describe_response(response).await;
-        Ok(match status {
+        match status {
             200..300 => Outcome::Accepted,
-            400 | 413 | 415 | 422 => Outcome::Rejected(why),
-            _ => Outcome::Failed { why, retry_after },
-        })
+            _ if self.rejections.contains(&status) => Outcome::Rejected(why),
+            _ => Outcome::Failed(Failure { why, fault: Fault::of_status(status), retry_after }),
+        }
     }
-}
-
-/// The header `retry-after`, if it is a number of seconds.
-fn requested_pause(response: &reqwest::Response) -> Option<Duration> {
-    let seconds = response.headers().get("retry-after")?.to_str().ok()?.parse().ok()?;
-    Some(Duration::from_secs(seconds))
 }
 
 fn parse_key(secret: &str) -> Option<hmac::Key> {

@@ -4,6 +4,7 @@
 //! name is free. Two writers therefore compete for the same name, even if compaction or retention
 //! gave them different first records. A record below that offset is skipped only if the files
 //! contain the same record, because a restored or recreated topic uses offsets again.
+//! Offsets that no file covers, such as those before the first file, are filled in the same way.
 
 use bytes::{Buf, Bytes};
 use futures::TryStreamExt;
@@ -46,6 +47,13 @@ pub(super) struct Folder {
     end: Option<u64>,
 }
 
+/// The offsets that the next file may cover.
+struct Vacancy {
+    start: u64,
+    /// The start of the following file, if there is one.
+    end: Option<u64>,
+}
+
 /// The fields of a line that identify its record.
 #[derive(Deserialize)]
 struct Line<'a> {
@@ -68,8 +76,8 @@ impl Folder {
         while let Some((first, last)) = offsets(&lines) {
             // The end is unknown from here until a write succeeds.
             let known_end = self.end.take();
-            let start = if known_end == Some(first) {
-                first
+            let Vacancy { start, end } = if known_end == Some(first) {
+                Vacancy { start: first, end: None }
             } else {
                 self.skip_stored(&mut lines, first).await?
             };
@@ -83,27 +91,33 @@ impl Folder {
                 return Err(AppendError::Damaged(self.objects.url(&name)));
             }
 
-            let plain = lines.clone();
+            let bytes = end.map_or(lines.len(), |end| bytes_below(&lines, end));
+            let plain = lines.slice(..bytes);
             let content = run_blocking(move || compress(Codec::Zstd, &plain)).await??;
             let is_created = self.objects.create(&name, content).await?;
-            if is_created {
-                self.end = Some(last + 1);
-                break;
+            if !is_created {
+                conflicting_start = Some(start);
+                continue;
             }
-            conflicting_start = Some(start);
+
+            lines.advance(bytes);
+            if end.is_none() {
+                self.end = Some(last + 1);
+            }
         }
         Ok(())
     }
 
-    /// Removes the stored lines. If any remain, returns the offset in the name of the next file.
-    async fn skip_stored(&self, lines: &mut Bytes, first: u64) -> Result<u64, AppendError> {
+    /// Removes the leading lines that are stored, and returns where the next line belongs.
+    async fn skip_stored(&self, lines: &mut Bytes, first: u64) -> Result<Vacancy, AppendError> {
         let abandoned_before = TimestampMs::new(wall().get() - PARTIAL_AGE_MS);
         self.objects.delete_partial(&self.path, abandoned_before).await?;
 
         let mut end = first;
         for start in self.starts_from(first).await? {
-            if lines.is_empty() {
-                break;
+            let Some((next, _)) = offsets(lines) else { break };
+            if next < start {
+                return Ok(Vacancy { start: end, end: Some(start) });
             }
 
             let name = self.name(start);
@@ -128,7 +142,7 @@ impl Folder {
             }
             lines.advance(skipped_bytes);
         }
-        Ok(end)
+        Ok(Vacancy { start: end, end: None })
     }
 
     /// The offsets in the names of the file that may contain `offset`, and of all later files.
@@ -177,6 +191,11 @@ fn parse(lines: &[u8]) -> impl DoubleEndedIterator<Item = (Line<'_>, usize)> {
     lines.filter_map(|line| Some((serde_json::from_slice(line).ok()?, line.len())))
 }
 
+/// The length of the lines whose offsets are below `end`.
+fn bytes_below(lines: &[u8], end: u64) -> usize {
+    parse(lines).take_while(|(line, _)| line.offset < end).map(|(_, bytes)| bytes).sum()
+}
+
 /// The first and the last offset.
 fn offsets(lines: &[u8]) -> Option<(u64, u64)> {
     let (first, _) = parse(lines).next()?;
@@ -217,11 +236,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_reset_fills_in_the_records_before_the_first_file() {
+        let dir = tempdir().unwrap();
+        let mut folder = open(&dir).await;
+        folder.append(lines(&[5, 6], 0)).await.unwrap();
+
+        folder.append(lines(&[0, 1], 0)).await.unwrap();
+        folder.append(lines(&[2, 3, 5, 6, 7], 0)).await.unwrap();
+
+        let starts = [0, 2, 5, 7];
+        assert_eq!(folder.starts_from(0).await.unwrap(), starts);
+        let files = starts.map(|it| std::fs::read(dir.path().join(folder.name(it))).unwrap());
+        let all = files.map(|it| decompress(Codec::Zstd, &it.into(), 1 << 10).unwrap()).concat();
+        assert_eq!(all, lines(&[0, 1, 2, 3, 5, 6, 7], 0));
+    }
+
+    #[tokio::test]
     async fn a_record_is_skipped_only_if_a_readable_file_contains_it() {
         let dir = tempdir().unwrap();
         let mut folder = open(&dir).await;
         folder.append(lines(&[3, 5], 0)).await.unwrap();
-        for other in [lines(&[5, 6], 1), lines(&[0], 0), lines(&[4], 0)] {
+        for other in [lines(&[5, 6], 1), lines(&[4], 0)] {
             assert!(matches!(folder.append(other).await, Err(AppendError::Diverged { .. })));
         }
         std::fs::write(dir.path().join(folder.name(3)), "damaged").unwrap();

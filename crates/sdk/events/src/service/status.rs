@@ -18,6 +18,8 @@ pub enum ServiceState {
     /// It has lost its membership, or the connection to its group's coordinator or to all leaders of
     /// its queue, and is retrying.
     Reconnecting,
+    /// It cannot deliver events to its target, and is retrying. Only sinks report this.
+    Failing,
     /// It starts no further event, and is waiting for its handlers or leaving its group.
     Stopping,
     /// It has stopped, or could not start.
@@ -30,6 +32,7 @@ impl fmt::Display for ServiceState {
             Self::Starting => "starting",
             Self::Ready => "ready",
             Self::Reconnecting => "reconnecting",
+            Self::Failing => "failing",
             Self::Stopping => "stopping",
             Self::Stopped => "stopped",
         })

@@ -1,0 +1,332 @@
+//! Erasures, bad events, busy targets and failed starts, each with all types of sinks that they affect.
+
+use std::fs::{self, File};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use axum::http::{StatusCode, Uri};
+use quipu_client::framework::{Removals, Task, spawn_owned};
+use quipu_client::{Client, NewErasure, NewRecord, NewTopic, Start};
+use quipu_testkit::{Cluster, ClusterOptions, read_all, signal, until};
+use quipu_worker::{Attempt, DeadLetterWriter, Failure, Nack, Worker};
+use serde_json::{Value, json};
+use tokio::process::Child;
+use tokio::sync::watch;
+
+use super::{WAIT, stored};
+use crate::cli::operator::Operator;
+
+/// The HTTP targets fail with 500 for the events from this number on.
+const FIRST_BAD: u64 = 1_000;
+
+/// The state of a server that is both a webhook receiver and a bulk API.
+#[derive(Debug, Default)]
+struct Target {
+    is_busy: bool,
+    retry_after_seconds: u64,
+    requests: usize,
+    posted: Vec<u64>,
+    indexed: Vec<u64>,
+}
+
+impl Target {
+    fn respond(&mut self, path: &str, body: &str) -> (u16, String) {
+        self.requests += 1;
+        if self.is_busy {
+            return (429, String::new());
+        }
+
+        let mut lines = body.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        if path != "/_bulk" {
+            return (accept(&mut self.posted, &lines.next().unwrap()["value"]), String::new());
+        }
+
+        let mut items = Vec::new();
+        for document in lines.skip(1).step_by(2) {
+            let value: Value = document["value_text"].as_str().unwrap().parse().unwrap();
+            items.push(json!({"index": {"status": accept(&mut self.indexed, &value)}}));
+        }
+        (200, json!({"items": items}).to_string())
+    }
+}
+
+fn accept(accepted: &mut Vec<u64>, value: &Value) -> u16 {
+    let number = value[0].as_u64().unwrap();
+    if number >= FIRST_BAD {
+        return 500;
+    }
+    accepted.push(number);
+    200
+}
+
+/// One node with the topics `a`, `b` and `c`, and an HTTP target.
+struct Scene {
+    client: Client,
+    operator: Operator,
+    target: Arc<watch::Sender<Target>>,
+    url: String,
+    _server: Task,
+    _cluster: Cluster,
+}
+
+impl Scene {
+    async fn new(target: Target) -> Result<Self> {
+        let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
+        let client = cluster.client().await?;
+        for topic in ["a", "b", "c"] {
+            client.admin().create_topic(NewTopic::new(topic).partitions(1)).await?;
+        }
+
+        let target = Arc::new(watch::Sender::new(target));
+        let shared = Arc::clone(&target);
+        let receive = move |uri: Uri, body: String| async move {
+            let mut response = (0, String::new());
+            shared.send_modify(|target| response = target.respond(uri.path(), &body));
+            let headers = [("retry-after", shared.borrow().retry_after_seconds.to_string())];
+            (StatusCode::from_u16(response.0).unwrap(), headers, response.1)
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let router: axum::Router = axum::Router::new().fallback(receive);
+        let server = spawn_owned(async move { axum::serve(listener, router).await.unwrap() });
+
+        let operator = Operator::of(&cluster)?;
+        Ok(Self { client, operator, target, url, _server: server, _cluster: cluster })
+    }
+
+    /// A sink of the topic `a`, which is named after its type.
+    fn sink(&self, kind: &str) -> Value {
+        let secret = format!("whsec_{}", "A".repeat(32));
+        let settings = match kind {
+            "webhook" => {
+                json!({"url": self.url, "secret": secret, "concurrency": 1, "max-attempts": 2})
+            }
+            "elasticsearch" => json!({"url": self.url, "max-attempts": 2}),
+            "file" => json!({"to": self.operator.home().join("lake"), "roll-time": "1s"}),
+            _ => json!({"to": "b"}),
+        };
+        json!({"name": kind, "topics": ["a"], kind: settings})
+    }
+
+    fn start(&self, sinks: &[Value]) -> Result<Child> {
+        let file = self.operator.home().join("sinks.yaml");
+        fs::write(&file, json!({"sinks": sinks}).to_string())?;
+        let mut command = self.operator.command(&["sink", "run", &file.display().to_string()])?;
+        Ok(command.stderr(File::create(self.operator.home().join("sinks.log"))?).spawn()?)
+    }
+
+    async fn publish(&self, topic: &str, numbers: impl IntoIterator<Item = u64>) -> Result<()> {
+        for number in numbers {
+            let record = NewRecord::new(topic, format!("[{number}]")).key(number.to_string());
+            drop(self.client.enqueue(record).await?);
+        }
+        Ok(self.client.flush().await?)
+    }
+
+    async fn logs(&self, text: &str) -> Result<()> {
+        until(text, WAIT, async || {
+            let log = fs::read_to_string(self.operator.home().join("sinks.log"))?;
+            ensure!(log.contains(text), "{log}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn catch_up(&self, sink: &str) -> Result<()> {
+        let name = format!("sink.{sink}");
+        until(&name, WAIT, async || {
+            let group =
+                self.operator.run(&["group", "describe", &name, "-o", "json"]).await?.json()?;
+            ensure!(group["partitions"][0]["lag"] == 0, "{group}");
+            Ok(())
+        })
+        .await
+    }
+
+    /// The sorted numbers in a topic.
+    async fn numbers(&self, topic: &str) -> Result<Vec<u64>> {
+        let mut numbers = Vec::new();
+        for record in read_all(&self.client, topic).await? {
+            numbers.extend(serde_json::from_slice::<Vec<u64>>(&record.value.context("a value")?)?);
+        }
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+
+    async fn delivered(&self, kind: &str) -> Result<Vec<u64>> {
+        self.catch_up(kind).await?;
+        match kind {
+            "webhook" => Ok(self.target.borrow().posted.clone()),
+            "elasticsearch" => Ok(self.target.borrow().indexed.clone()),
+            "file" => stored(&self.operator.home().join("lake/a")),
+            _ => self.numbers("b").await,
+        }
+    }
+
+    /// Trims the event 0 of the topic `a`, and erases the event 2.
+    async fn remove_events(&self) -> Result<()> {
+        let admin = self.client.admin();
+        admin.delete_records("a", 0, Some(1)).await?;
+
+        let erasure =
+            NewErasure { keys: vec!["2".into()], topics: vec!["a".into()], ..<_>::default() };
+        let id = Box::pin(admin.start_erasure(erasure)).await?.id;
+        until("the erasure", WAIT, async || {
+            Box::pin(admin.erasure(id)).await?.completed_ms.context("it is not complete")
+        })
+        .await?;
+        // A fetch from before the erasure is trusted for this long.
+        tokio::time::sleep(Removals::RECENT).await;
+        Ok(())
+    }
+}
+
+fn copier(from: &str, to: &str) -> Value {
+    json!({"name": from, "topics": [from], "topic": {"to": to}})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for an erasure, and for the retries after it"]
+async fn no_sink_delivers_an_event_that_was_erased_or_trimmed_while_it_was_held() -> Result<()> {
+    let kinds = ["webhook", "elasticsearch", "file", "topic"];
+    let scene = Scene::new(Target { is_busy: true, ..Target::default() }).await?;
+    let admin = scene.client.admin();
+    let folder = scene.operator.home().join("lake/a/partition=0");
+    let damaged = folder.join("00000000000000000000.jsonl.zst");
+    fs::create_dir_all(folder)?;
+    fs::write(&damaged, "damaged")?;
+    let _sinks = scene.start(&kinds.map(|kind| scene.sink(kind)))?;
+    scene.logs("sink topic: reading").await?;
+    scene.operator.run(&["topic", "delete", "b", "--yes"]).await?.good()?;
+    scene.publish("a", 0..3).await?;
+    for kind in kinds {
+        scene.logs(&format!("sink {kind} will retry")).await?;
+    }
+
+    scene.remove_events().await?;
+    admin.create_topic(NewTopic::new("b")).await?;
+    fs::remove_file(damaged)?;
+    scene.target.send_modify(|target| target.is_busy = false);
+
+    for kind in kinds {
+        assert_eq!(scene.delivered(kind).await?, [1], "{kind}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erased_or_trimmed_event_is_not_retried_and_gets_no_dead_letter() -> Result<()> {
+    let scene = Scene::new(Target::default()).await?;
+    scene.publish("a", 0..3).await?;
+    let held = read_all(&scene.client, "a").await?;
+    let (last_offset, mut seen) = watch::channel(0);
+    let handler = move |event: Attempt| {
+        last_offset.send_modify(|last| *last = event.offset.max(*last));
+        let deferral = Nack::defer(Duration::from_millis(100), "the database is down");
+        std::future::ready(if event.offset == 1 { Ok(()) } else { Err(deferral) })
+    };
+    let builder = scene.client.subscribe(["a"]).group("sink.worker").start_at(Start::Earliest);
+
+    let removing = async {
+        tokio::time::timeout(WAIT, seen.wait_for(|last| *last == 2)).await??;
+        scene.remove_events().await?;
+        scene.catch_up("worker").await
+    };
+    let working = Worker::new(builder).run_until(handler, std::future::pending::<()>());
+    tokio::select! {
+        result = Box::pin(working) => result?,
+        result = Box::pin(removing) => result?,
+    }
+
+    let writer = DeadLetterWriter::new(&scene.client)?;
+    for event in &held {
+        writer.store(event, None, 1, &Failure::new("failed", "no"), "{topic}.dlq").await?;
+    }
+    assert_eq!(scene.numbers("a.dlq").await?, [1]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_events_that_fill_a_sink_become_dead_letters() -> Result<()> {
+    let kinds = ["webhook", "elasticsearch"];
+    let scene = Scene::new(Target::default()).await?;
+    // A webhook with a concurrency of 1 holds 16 events.
+    let bad = FIRST_BAD..FIRST_BAD + 16;
+    scene.publish("a", bad.clone().chain(0..5)).await?;
+
+    let _sinks = scene.start(&kinds.map(|kind| scene.sink(kind)))?;
+
+    for kind in kinds {
+        assert_eq!(scene.delivered(kind).await?, [0, 1, 2, 3, 4], "{kind}");
+    }
+    assert_eq!(scene.numbers("a.dlq").await?, Vec::from_iter(bad.flat_map(|it| [it, it])));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_target_gets_no_request_during_the_pause_that_it_asks_for() -> Result<()> {
+    let kinds = ["webhook", "elasticsearch"];
+    let scene =
+        Scene::new(Target { is_busy: true, retry_after_seconds: 300, ..Target::default() }).await?;
+    scene.publish("a", 0..50).await?;
+
+    let _sinks = scene.start(&kinds.map(|kind| scene.sink(kind)))?;
+    for kind in kinds {
+        scene.logs(&format!("sink {kind} will retry")).await?;
+    }
+    // This is longer than the sinks' own first pause.
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+
+    assert_eq!(scene.target.borrow().requests, kinds.len());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_ring_of_sinks_each_topic_gets_each_event_once() -> Result<()> {
+    let scene = Scene::new(Target::default()).await?;
+    scene.publish("a", [1]).await?;
+    scene.publish("b", [2]).await?;
+
+    let _sinks = scene.start(&[copier("a", "b"), copier("b", "c"), copier("c", "a")])?;
+    for sink in ["a", "b", "c", "a"] {
+        scene.catch_up(sink).await?;
+    }
+
+    for topic in ["a", "b", "c"] {
+        assert_eq!(scene.numbers(topic).await?, [1, 2], "{topic}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sinks_that_cannot_start_are_retried_while_the_others_run() -> Result<()> {
+    let scene = Scene::new(Target::default()).await?;
+    scene.publish("a", [1]).await?;
+    let mistakes = [
+        ("webhook", "url", "a"),
+        ("elasticsearch", "url", "a"),
+        ("file", "to", "gs://a"),
+        ("topic", "to", "late"),
+    ];
+    let mut sinks = vec![copier("a", "b")];
+    for (kind, key, value) in mistakes {
+        let mut sink = scene.sink(kind);
+        sink[kind][key] = value.into();
+        sinks.push(sink);
+    }
+
+    let mut process = scene.start(&sinks)?;
+    for (kind, ..) in mistakes {
+        scene.logs(&format!("sink {kind} will retry")).await?;
+    }
+    scene.client.admin().create_topic(NewTopic::new("late")).await?;
+
+    for (sink, target) in [("a", "b"), ("topic", "late")] {
+        scene.catch_up(sink).await?;
+        assert_eq!(scene.numbers(target).await?, [1]);
+    }
+    signal::terminate(process.id().context("the sinks run")?)?;
+    assert_eq!(process.wait().await?.code(), Some(2));
+    Ok(())
+}
