@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 pub const NOT_COVERED: [&str; 6] = [
     "events with other keys, in other topics, or published after the start",
     "backups, until they are pruned",
-    "exports, sinks and the copies of consumers",
+    "exports, what sinks have delivered, and the copies of consumers",
     "batches that cannot be decoded",
     "quarantine/ in a data directory, and the disks of removed nodes",
     "free disk blocks",
