@@ -145,7 +145,7 @@ class Inspection:
                 name = secret["secretName"]
                 if secret.get("defaultMode") != 0o440 or not spec["securityContext"].get("fsGroup"):
                     self.note(f"{name_of(owner)}: secret {name} needs mode 0440 and an fsGroup")
-                if volume != "oidc" and issued and (name not in issued or issued[name].get("isCA")):
+                if volume not in ("oidc", "backup-key") and issued and (name not in issued or issued[name].get("isCA")):
                     self.note(f"{name_of(owner)}: secret {name} is not that of a node or a user")
 
     def network_policies(self) -> None:
