@@ -1,12 +1,13 @@
 //! `quipu export` and `quipu import`.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
-use quipu_client::{Client, NewRecord, NewTopic, Record, TimestampMs, partition_for_key};
-use quipu_testkit::Cluster;
+use quipu_client::{Client, NewRecord, NewTopic, Record, Start, TimestampMs, partition_for_key};
+use quipu_testkit::{Cluster, until};
 
 use crate::cli::operator::{Ended, Operator};
 
@@ -131,7 +132,7 @@ async fn nothing_is_imported_from_a_file_that_does_not_fit_the_topic() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_that_fails_names_the_line_at_which_to_continue() -> Result<()> {
+async fn an_import_that_fails_continues_after_its_line_is_corrected() -> Result<()> {
     let bench = Bench::start().await?;
     let topic = NewTopic::new("checked").partitions(1).set("schema-subject", "int");
     bench.client.admin().create_topic(topic.set("schema-validation", "full")).await?;
@@ -144,11 +145,77 @@ async fn an_import_that_fails_names_the_line_at_which_to_continue() -> Result<()
     fs::write(&path, text)?;
     let ended = bench.run("import checked -f ~/numbers.jsonl").await?;
     let advice = ended.stderr.lines().last().context("no error")?;
-    assert_eq!(advice, "to continue, add --from-line 3; up to 1 record will then be stored twice");
+    assert_eq!(advice, "to continue, add --continue; up to 2 records will then be stored twice");
+    ensure!(ended.stderr.contains("line 3"), "{ended:?}");
+
+    fs::write(&path, text.replace("0102", "0108"))?;
+    let ended = bench.run("import checked -f ~/numbers.jsonl --continue").await?;
+    ensure!(ended.code == Some(6) && ended.stderr.contains("have changed"), "{ended:?}");
 
     fs::write(&path, text.replace("ff", "000000000104"))?;
-    bench.run("import checked -f ~/numbers.jsonl --from-line 3").await?.good()?;
+    bench.run("import checked -f ~/numbers.jsonl --continue").await?.good()?;
     let stored = bench.records("checked").await?.into_iter().filter_map(|it| it.value);
     assert_eq!(Vec::from_iter(stored.map(|value| value[5])), [2, 6, 4, 6]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_that_moved_between_partitions_is_imported_in_order_or_not_at_all() -> Result<()> {
+    let bench = Bench::start().await?;
+    bench.client.admin().create_topic(NewTopic::new("narrow").partitions(1)).await?;
+    let text = r#"{"export":{"version":1,"topic":"grow","partitions":3}}
+        {"partition":2,"timestamp":3000,"key":"k","value":"newest"}
+        {"partition":0,"timestamp":1000,"key":"k","value":"old"}
+        {"partition":1,"timestamp":2000,"key":"k","value":"new"}
+        {"end":{"records":3}}"#;
+    let path = bench.operator.home().join("grow.jsonl");
+
+    fs::write(&path, text.replace("3000", "2000"))?;
+    let ended = bench.run("import narrow -f ~/grow.jsonl").await?;
+    ensure!(ended.stderr.contains("lines 2 and 4 have the same key"), "{ended:?}");
+
+    fs::write(&path, text)?;
+    bench.run("import narrow -f ~/grow.jsonl").await?.good()?;
+    let stored = bench.records("narrow").await?.into_iter().filter_map(|it| it.value);
+    assert_eq!(Vec::from_iter(stored), ["old", "new", "newest"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
+async fn a_killed_import_continues_without_a_loss_and_reports_what_it_repeats() -> Result<()> {
+    const RECORDS: usize = 200_000;
+    let bench = Bench::start().await?;
+    bench.client.admin().create_topic(NewTopic::new("many").partitions(1)).await?;
+    let values = Vec::from_iter((0..RECORDS).map(|number| number.to_string()));
+    let mut lines = vec![r#"{"export":{"version":1,"topic":"many","partitions":1}}"#.to_owned()];
+    lines.extend(values.iter().map(|value| format!(r#"{{"value":"{value}"}}"#)));
+    lines.push(format!(r#"{{"end":{{"records":{RECORDS}}}}}"#));
+    fs::write(bench.operator.home().join("many.jsonl"), lines.join("\n"))?;
+
+    let mut import = bench.operator.command(&["import", "many", "-f", "many.jsonl"])?.spawn()?;
+    until("the second round of records", Duration::from_secs(120), async || {
+        let ends = bench.client.reader("many").from(Start::Latest).find_starts().await?;
+        ensure!(ends.values().any(|end| *end > 10_000), "{ends:?}");
+        Ok(())
+    })
+    .await?;
+    import.kill().await?;
+
+    let refused = bench.run("import many -f ~/many.jsonl").await?;
+    ensure!(refused.code == Some(6) && refused.stderr.contains("stored twice"), "{refused:?}");
+    let command = "import many -f ~/many.jsonl --continue -o json";
+    let report = bench.run(command).await?.good()?.json()?;
+    assert_eq!(report["repeated_max"], 10_000);
+    let finished = bench.run(command).await?;
+    ensure!(finished.stderr.contains("nothing to continue"), "{finished:?}");
+
+    let continued = usize::try_from(report["records"].as_u64().context("no count")?)?;
+    let skipped = RECORDS - continued;
+    let stored = Vec::from_iter(bench.records("many").await?.into_iter().filter_map(|it| it.value));
+    let (before, after) = stored.split_at(stored.len() - continued);
+    ensure!((skipped..=skipped + 10_000).contains(&before.len()), "{} {report}", before.len());
+    ensure!(before.iter().eq(&values[..before.len()]), "the first run stored a prefix");
+    ensure!(after.iter().eq(&values[skipped..]), "the second run stored the rest");
     Ok(())
 }

@@ -1,25 +1,33 @@
 //! `quipu import`: publishes the records of an export. A first pass checks the whole file.
 
+mod order;
+mod progress;
 mod target;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Seek};
+use std::io::{BufReader, Seek};
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quipu_client::queue::TICKET_HEADER;
-use quipu_client::{Client, Delivery, Effect, Producer, stop_signal};
+use quipu_client::{Client, Delivery, Effect, Producer, partition_for_key, stop_signal};
+use quipu_insight::document::Draft;
+use quipu_types::limits::TOPIC_PARTITIONS_MAX;
 
 use crate::args::{Format, Global, ImportArgs};
 use crate::exit::{self, Failure};
 use crate::export::file::{Item, Reader};
 use crate::{connect, output};
+use order::{Entry, Merge, Order, hash};
+use progress::{Progress, ProgressFile};
 use target::Target;
 
-/// How many records may be unacknowledged, and so may be stored twice after a failure.
-const IN_FLIGHT_MAX: usize = 10_000;
+/// How many records are sent between two saves of the progress, and so may be stored twice.
+const ROUND_RECORDS: u64 = 10_000;
+/// How many keys are in memory while their order is checked. They take about 100 MB.
+const KEYS_MAX: usize = 2_000_000;
 /// How long an import that stops waits for the records in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,26 +42,45 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
     let rejected = || format!("nothing was imported from {path}");
     let partitions = Reader::new(BufReader::new(&file)).with_context(rejected)?.partitions;
 
-    let records = connect::block_on(Box::pin(async {
+    let (records, earlier) = connect::block_on(Box::pin(async {
         let client = connect::client(global).await?;
         let target = Target::find(&client, args, partitions).await?;
-        let records = check(&client, args, &target, start_pass(&file, "checking")?)
-            .await
-            .with_context(rejected)?;
-        if !args.dry_run {
-            let producer = client.producer().build()?;
-            let pending = VecDeque::new();
-            let import = Import { producer, target, pending, next_line: args.from_line };
-            import.run(start_pass(&file, "importing")?).await?;
+        let progress_file = ProgressFile::open(args, &target)?;
+        let earlier = progress_file.saved;
+
+        let mut order = Order::new(progress_file.scratch().context("create the index")?);
+        check(&client, args, &target, &file, &mut order).await.with_context(rejected)?;
+        let mut merge = order.merge()?;
+        progress_file.skip_stored(&mut merge)?;
+        if earlier.repeated_max() > 0 {
+            let records = output::counted(earlier.repeated_max(), "record");
+            output::note(&format!("note: up to {records} will be stored twice"));
         }
-        Ok(records)
+
+        if !args.dry_run {
+            let import = Import {
+                file: &file,
+                records: order.records,
+                merge,
+                producer: client.producer().build()?,
+                target,
+                pending: VecDeque::new(),
+                progress: earlier,
+                progress_file,
+            };
+            import.run().await?;
+        }
+        Ok((order.records - earlier.stored, earlier))
     }))?;
 
     let summary = format!("{} into {}", output::counted(records, "record"), args.topic);
     match global.output {
-        Format::Json => output::json(
-            &serde_json::json!({ "topic": args.topic, "records": records, "dry_run": args.dry_run }),
-        ),
+        Format::Json => output::json(&serde_json::json!({
+            "topic": args.topic,
+            "records": records,
+            "repeated_max": earlier.repeated_max(),
+            "dry_run": args.dry_run,
+        })),
         Format::Raw => output::line(&records.to_string()),
         Format::Table if args.dry_run => {
             output::line(&format!("would import {summary}; nothing was changed (--dry-run)"))
@@ -62,22 +89,25 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Reads the file from its start, with a progress bar.
-fn start_pass(mut file: &File, action: &'static str) -> anyhow::Result<Reader<impl BufRead>> {
-    file.rewind()?;
-    let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}  {eta}")?;
-    let bar = ProgressBar::new(file.metadata()?.len()).with_style(style).with_message(action);
-    Reader::new(BufReader::new(bar.with_finish(ProgressFinish::AndClear).wrap_read(file)))
+fn progress_bar(action: &'static str, length: u64) -> anyhow::Result<ProgressBar> {
+    let style = ProgressStyle::with_template("{msg} {bar:30} {percent}%  {eta}")?;
+    let bar = ProgressBar::new(length).with_style(style).with_message(action);
+    Ok(bar.with_finish(ProgressFinish::AndClear))
 }
 
-/// Returns the number of records to import.
+/// Checks the whole file, and adds its records to `order`.
 async fn check(
     client: &Client,
     args: &ImportArgs,
     target: &Target,
-    mut reader: Reader<impl BufRead>,
-) -> anyhow::Result<u64> {
-    let mut records = 0;
+    mut file: &File,
+    order: &mut Order,
+) -> anyhow::Result<()> {
+    file.rewind()?;
+    let bar = progress_bar("checking", file.metadata()?.len())?;
+    let mut reader = Reader::new(BufReader::new(bar.wrap_read(file)))?;
+    let mut has_moved_keys = false;
+
     while let Some(item) = reader.read()? {
         let line = reader.line;
         match item {
@@ -87,108 +117,138 @@ async fn check(
                     .await
                     .with_context(|| format!("line {line}"))?;
             }
-            Item::Record(_) if line < args.from_line => {}
             Item::Record(draft) => {
+                has_moved_keys |= is_key_moved(&draft, reader.partitions);
+                order
+                    .push(entry_of(&draft, &reader, target))
+                    .context("write the index (--work-dir selects another directory)")?;
                 target.check(draft).with_context(|| format!("line {line}"))?;
-                records += 1;
             }
         }
     }
 
-    let why = format!("--from-line {}: the file has {} lines", args.from_line, reader.line);
-    ensure!(args.from_line <= reader.line, Failure::usage(why));
-    Ok(records)
+    if has_moved_keys && !target.keeps_partitions && !args.ignore_key_order {
+        bar.set_message("checking the order of keys");
+        order.check_keys(KEYS_MAX)?;
+    }
+    Ok(())
 }
 
-struct Import {
+/// Whether the record is outside the partition of its key. Without such records, no key is in two
+/// partitions.
+fn is_key_moved(draft: &Draft, partitions: u32) -> bool {
+    let Some(key) = &draft.key else { return false };
+    draft.partition.is_none_or(|index| index != partition_for_key(key, partitions))
+}
+
+/// The entry of the record that was read last.
+fn entry_of<R>(draft: &Draft, reader: &Reader<R>, target: &Target) -> Entry {
+    // A single list keeps the order of the file, which is the fastest to read.
+    let list = if target.keeps_partitions { 0 } else { draft.partition.unwrap_or(0) };
+    Entry {
+        timestamp_ms: draft.timestamp.map_or(i64::MAX, |it| it.get()),
+        line: reader.line,
+        start: reader.line_start,
+        bytes: u32::try_from(reader.text.len()).expect("the reader bounds a line"),
+        list: list.min(TOPIC_PARTITIONS_MAX),
+        line_hash: hash(&reader.text),
+        key_hash: draft.key.as_ref().map_or(0, hash),
+    }
+}
+
+struct Import<'a> {
+    file: &'a File,
+    /// The number of records in the file.
+    records: u64,
+    merge: Merge<'a>,
     producer: Producer,
     target: Target,
-    /// The records in flight, with their lines.
-    pending: VecDeque<(u64, Delivery)>,
-    /// Every record before this line is stored.
-    next_line: u64,
+    /// The records in flight, which directly follow the stored ones.
+    pending: VecDeque<(Entry, Delivery)>,
+    /// Its `sent` covers only earlier runs, until [`Self::close`].
+    progress: Progress,
+    progress_file: ProgressFile,
 }
 
-impl Import {
-    async fn run(mut self, reader: Reader<impl BufRead>) -> anyhow::Result<()> {
+impl Import<'_> {
+    async fn run(mut self) -> anyhow::Result<()> {
         let outcome = tokio::select! {
             biased;
             () = stop_signal() => Err(anyhow!("interrupted")),
-            outcome = Box::pin(self.publish(reader)) => outcome,
+            outcome = Box::pin(self.publish()) => outcome,
         };
-        let Err(error) = outcome else { return Ok(()) };
+        let Err(error) = outcome else {
+            self.progress_file.remove();
+            return Ok(());
+        };
 
-        let repeated_count = self.close_and_count_stored().await;
-        if self.next_line == 1 && repeated_count == 0 {
+        self.close().await;
+        // The progress that was saved before is still true, and only repeats more.
+        if let Err(unsaved) = self.progress_file.save(self.progress) {
+            output::note(&format!("note: {unsaved:#}"));
+        }
+
+        let saved = self.progress_file.saved;
+        if saved.sent == 0 {
             return Err(error.context("nothing was imported"));
         }
-
-        let mut why = format!("{error:#}\nto continue, add --from-line {}", self.next_line);
-        if repeated_count > 0 {
-            why += &format!(
-                "; up to {} will then be stored twice",
-                output::counted(repeated_count, "record")
-            );
-        }
-        Err(Failure::with_code(exit::code_of(&error), why))
+        Err(Failure::with_code(exit::code_of(&error), format!("{error:#}\n{}", saved.advice())))
     }
 
     /// Cancel-safe: a record is in `pending` as soon as the producer has it.
-    async fn publish(&mut self, mut reader: Reader<impl BufRead>) -> anyhow::Result<()> {
-        while let Some(item) = reader.read()? {
-            // Lets Ctrl-C interrupt a run of lines that never waits.
-            tokio::task::coop::consume_budget().await;
-            let Item::Record(mut draft) = item else { continue };
-            if reader.line < self.next_line {
-                continue;
-            }
+    async fn publish(&mut self) -> anyhow::Result<()> {
+        let bar = progress_bar("importing", self.records - self.progress.stored)?;
+        while self.progress.stored < self.records {
+            let mut round = self.progress;
+            round.sent = self.records.min(round.stored + ROUND_RECORDS);
+            self.progress_file.save(round)?;
 
-            if reader.partitions != self.target.partitions {
-                draft.partition = match draft.key {
-                    // The producer chooses the partition by the key.
-                    Some(_) => None,
-                    // A delayed record must be where its ticket cancels it.
-                    None if draft.headers.iter().any(|it| it.key() == TICKET_HEADER) => None,
-                    // To keep their order, the keyless records of a partition go to one partition.
-                    None => draft.partition.map(|index| index % self.target.partitions),
-                };
+            for _ in round.stored..round.sent {
+                // Lets Ctrl-C interrupt a run of lines that never waits.
+                tokio::task::coop::consume_budget().await;
+                let entry = self.merge.pop()?.expect("the index has every record");
+                self.enqueue(entry).await.with_context(|| format!("line {}", entry.line))?;
+                bar.inc(1);
             }
-
-            let line = reader.line;
-            let record = draft.into_record(&self.target.name);
-            let delivery =
-                self.producer.enqueue(record).await.with_context(|| format!("line {line}"))?;
-            self.pending.push_back((line, delivery));
-            self.wait_for_deliveries(IN_FLIGHT_MAX - 1).await?;
+            self.wait_for_deliveries().await?;
         }
-        self.wait_for_deliveries(0).await
+        Ok(())
     }
 
-    /// Waits until at most `in_flight_max` records are in flight. A record that has failed stays
-    /// in `pending`.
-    async fn wait_for_deliveries(&mut self, in_flight_max: usize) -> anyhow::Result<()> {
-        while self.pending.len() > in_flight_max {
-            let (line, delivery) = &self.pending[0];
-            delivery.clone().await.with_context(|| format!("line {line}"))?;
-            self.next_line = line + 1;
+    async fn enqueue(&mut self, entry: Entry) -> anyhow::Result<()> {
+        let mut text = vec![0_u8; usize::try_from(entry.bytes)?];
+        self.file.read_exact_at(&mut text, entry.start)?;
+        ensure!(hash(&text) == entry.line_hash, "the file has changed since it was checked");
+
+        let record = self.target.place(Draft::parse(text.trim_ascii_end())?);
+        let delivery = self.producer.enqueue(record).await?;
+        self.pending.push_back((entry, delivery));
+        Ok(())
+    }
+
+    /// A record that has failed stays in `pending`.
+    async fn wait_for_deliveries(&mut self) -> anyhow::Result<()> {
+        while let Some((entry, delivery)) = self.pending.front().cloned() {
+            delivery.await.with_context(|| format!("line {}", entry.line))?;
+            self.progress.count_stored(entry);
             self.pending.pop_front();
         }
         Ok(())
     }
 
-    /// Closes the producer, and counts the records from `next_line` on that may be stored.
-    async fn close_and_count_stored(&mut self) -> usize {
+    /// Closes the producer, and finds the last record that may be stored.
+    async fn close(&mut self) {
         // The deliveries report these errors again.
         let _ = self.producer.close(CLOSE_TIMEOUT).await;
-        let _ = self.wait_for_deliveries(0).await;
+        let _ = self.wait_for_deliveries().await;
 
-        let mut count = 0;
-        for (_, delivery) in self.pending.drain(..) {
+        let mut sent = self.progress.stored;
+        for (end, (_, delivery)) in (self.progress.stored + 1..).zip(self.pending.drain(..)) {
             let is_rejected = delivery.await.is_err_and(|it| it.effect() == Effect::None);
             if !is_rejected {
-                count += 1;
+                sent = end;
             }
         }
-        count
+        self.progress.sent = self.progress.sent.max(sent);
     }
 }

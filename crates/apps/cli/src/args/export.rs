@@ -44,9 +44,15 @@ pub struct ImportArgs {
     /// A file that `quipu export` wrote.
     #[arg(short, long)]
     pub file: PathBuf,
-    /// Skip the records before this line, to continue an import that has stopped.
-    #[arg(long, value_name = "LINE", default_value_t = 1)]
-    pub from_line: u64,
+    /// Continue an import of this file that has stopped or was killed.
+    #[arg(long = "continue")]
+    pub continues: bool,
+    /// Directory for the progress and a temporary index. Default: the directory of the file.
+    #[arg(long, value_name = "DIR")]
+    pub work_dir: Option<PathBuf>,
+    /// Import even if a key is in several partitions of the file, and its order is in doubt.
+    #[arg(long)]
+    pub ignore_key_order: bool,
     /// Import even if the cluster lacks a schema of the file, or has another under its id.
     #[arg(long)]
     pub ignore_schemas: bool,

@@ -43,7 +43,9 @@ pub enum Item {
 pub struct Reader<R> {
     input: R,
     /// The line that was read last.
-    text: Vec<u8>,
+    pub(crate) text: Vec<u8>,
+    /// The byte at which that line starts.
+    pub(crate) line_start: u64,
     records: u64,
     /// The number of the line that was read last, from 1.
     pub(crate) line: u64,
@@ -54,7 +56,8 @@ pub struct Reader<R> {
 impl<R: BufRead> Reader<R> {
     /// Reads the first line.
     pub fn new(input: R) -> anyhow::Result<Self> {
-        let mut reader = Self { input, text: Vec::new(), records: 0, line: 0, partitions: 0 };
+        let mut reader =
+            Self { input, text: Vec::new(), line_start: 0, records: 0, line: 0, partitions: 0 };
         reader.read_line()?;
         match serde_json::from_slice(&reader.text) {
             Ok(Control::Export { version: VERSION, partitions, .. }) => {
@@ -117,6 +120,7 @@ impl<R: BufRead> Reader<R> {
 
     /// Reads the next line into `text`. Returns `false` at the end of the file.
     fn read_line(&mut self) -> anyhow::Result<bool> {
+        self.line_start += self.text.len() as u64;
         self.text.clear();
         let mut limited = self.input.by_ref().take(LINE_BYTES_MAX as u64 + 1);
         let bytes = limited.read_until(b'\n', &mut self.text)?;

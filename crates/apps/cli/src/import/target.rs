@@ -1,9 +1,11 @@
 //! What the topic of an import accepts, so that a file is rejected before any of it is published.
 
 use anyhow::{bail, ensure};
-use quipu_client::{Client, TimestampMs, framework};
+use quipu_client::queue::TICKET_HEADER;
+use quipu_client::{Client, NewRecord, TimestampMs, framework};
 use quipu_insight::decode::SchemaKey;
 use quipu_insight::document::{Draft, time};
+use quipu_types::TopicId;
 use quipu_types::dead_letters::limit_for_event;
 use quipu_types::limits::BATCH_BYTES_MAX;
 use quipu_types::queue::Lifetime;
@@ -15,8 +17,11 @@ use crate::export::file::Schema;
 use crate::{export, output, start_point};
 
 pub(super) struct Target {
-    pub(super) name: String,
+    name: String,
+    pub(super) id: TopicId,
     pub(super) partitions: u32,
+    /// Whether the exported topic had as many partitions.
+    pub(super) keeps_partitions: bool,
     requires_keys: bool,
     /// `--delayed`.
     allows_delayed: bool,
@@ -61,7 +66,8 @@ impl Target {
         }
         if topic.partitions() != partitions {
             output::note(&format!(
-                "note: the file has {}, and {name} has {}, so records are placed by their keys",
+                "note: the file has {}, and {name} has {}, so records are merged by time and \
+                 placed by their keys",
                 output::counted(partitions, "partition"),
                 topic.partitions()
             ));
@@ -84,7 +90,9 @@ impl Target {
 
         Ok(Self {
             name,
+            id: topic.id,
             partitions: topic.partitions(),
+            keeps_partitions: topic.partitions() == partitions,
             requires_keys: topic.requires_keys,
             allows_delayed: args.delayed,
             lifetime,
@@ -93,6 +101,21 @@ impl Target {
             oldest,
             newest,
         })
+    }
+
+    /// Chooses the record's partition.
+    pub(super) fn place(&self, mut draft: Draft) -> NewRecord {
+        if !self.keeps_partitions {
+            draft.partition = match draft.key {
+                // The producer chooses the partition by the key.
+                Some(_) => None,
+                // A delayed record must be where its ticket cancels it.
+                None if draft.headers.iter().any(|it| it.key() == TICKET_HEADER) => None,
+                // To keep their order, the keyless records of a partition go to one partition.
+                None => draft.partition.map(|index| index % self.partitions),
+            };
+        }
+        draft.into_record(&self.name)
     }
 
     pub(super) fn check(&self, draft: Draft) -> anyhow::Result<()> {
