@@ -130,6 +130,25 @@ def files_in_s3_have_each_record_once_after_kills(cluster: Cluster) -> None:
     assert_each_once(cluster.home / "lake", sink.published)
 
 
+def duckdb_and_jq_read_files_and_exports_whatever_a_value_holds(cluster: Cluster) -> None:
+    import duckdb
+
+    install.require("jq", "--version")
+    values = [r'{"a":"\ud83d"}', r'{"\udc00":1}', '{"a":1,"a":2}', '{"a":1,"A":2}', r'{"\u0000":1}', "[1e999]", "text"]
+    values += [f"[{'9' * 5000}]", *('{"a":' * depth + "1" + "}" * depth for depth in (120, 2000))]
+    sink = Sink(cluster, "odd", file={"to": "odd-files", "roll-time": "1s"})
+    for value in values:
+        sink.publish_one(value)
+    sink.wait(process := sink.start())
+    process.stop()
+    cluster.quipu("export", "odd", "-f", "odd.jsonl")
+
+    for files in "odd.jsonl", "odd-files/odd/*/*.jsonl.zst":
+        query = f"SELECT count(value) FROM read_json('{cluster.home}/{files}', columns = {{value: 'JSON'}})"
+        assert_equal(duckdb.sql(query).fetchall(), [(len(values),)])
+    assert_equal(len(cluster.run(["jq", "-c", "select(.topic) | .value", "odd.jsonl"])), len(values))
+
+
 def files_of_a_recreated_topic_are_not_taken_for_duplicates(cluster: Cluster) -> None:
     sink = Sink(cluster, "archive", file={"to": "files", "roll-time": "1s"})
     sink.publish(200)
@@ -207,6 +226,7 @@ def a_topic_is_copied_to_another_cluster(cluster: Cluster) -> None:
 TESTS = [
     a_webhook_gets_signed_events_after_an_outage_and_a_failover,
     files_in_s3_have_each_record_once_after_kills,
+    duckdb_and_jq_read_files_and_exports_whatever_a_value_holds,
     files_of_a_recreated_topic_are_not_taken_for_duplicates,
     opensearch_indexes_each_event_once_and_only_bad_events_become_dead_letters,
     opensearch_has_the_last_event_of_each_key_until_its_tombstone,

@@ -1,5 +1,6 @@
 //! The bytes of a key, a value or a header in a JSON document.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -62,33 +63,85 @@ impl<'r> Content<'r> {
     }
 }
 
-/// Prepares `json` for embedding in a document. Returns `None` if its depth or one of its numbers
-/// exceeds the limits of common parsers, which would then reject a whole page of documents.
+/// Prepares `json` for embedding in a document. Returns `None` if common parsers would reject it,
+/// and with it a whole page or file: for its depth, a huge number, a lone surrogate or a repeated
+/// key. Source: RFC 7493.
 pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
     const DEPTH_MAX: usize = 120;
-    const DIGITS_MAX: usize = 308;
-    let mut depth = 0_usize;
-    let mut digit_count = 0;
-    let mut is_in_string = false;
-    let mut bytes = json.bytes();
+    let json = RawValue::from_string(json).ok()?;
+    // The keys of all open objects, and where those of each level start.
+    let mut keys: Vec<Cow<'_, str>> = Vec::new();
+    let mut levels: Vec<usize> = Vec::new();
+    let mut rest = json.get();
 
-    while let Some(byte) = bytes.next() {
-        digit_count = if !is_in_string && byte.is_ascii_digit() { digit_count + 1 } else { 0 };
+    while let Some(byte) = rest.bytes().next() {
         match byte {
-            b'\\' => {
-                // Skip the escaped character.
-                bytes.next();
+            b'"' => {
+                let (text, after) = split_string(rest)?;
+                if after.trim_ascii_start().starts_with(':') {
+                    keys.push(text);
+                }
+                rest = after;
+                continue;
             }
-            b'"' => is_in_string = !is_in_string,
-            b'[' | b'{' if !is_in_string => depth += 1,
-            b']' | b'}' if !is_in_string => depth = depth.checked_sub(1)?,
+            b'0'..=b'9' => {
+                rest = skip_number(rest)?;
+                continue;
+            }
+            b'[' | b'{' if levels.len() == DEPTH_MAX => return None,
+            b'[' | b'{' => levels.push(keys.len()),
+            b']' | b'}' => {
+                let start = levels.pop()?;
+                if has_duplicates(&mut keys[start..]) {
+                    return None;
+                }
+                keys.truncate(start);
+            }
             _ => {}
         }
-        if depth > DEPTH_MAX || digit_count > DIGITS_MAX {
-            return None;
+        rest = rest.get(1..)?;
+    }
+    drop(keys);
+    Some(json)
+}
+
+/// The string at the start of `json`, and the text after it. `None` if it is not valid Unicode.
+fn split_string(json: &str) -> Option<(Cow<'_, str>, &str)> {
+    let mut last = 1_usize;
+    let mut has_escapes = false;
+    loop {
+        match *json.as_bytes().get(last)? {
+            b'"' => break,
+            b'\\' => {
+                has_escapes = true;
+                last += 2;
+            }
+            _ => last += 1,
         }
     }
-    RawValue::from_string(json).ok()
+
+    let (quoted, rest) = json.split_at(last + 1);
+    if has_escapes {
+        let text: String = serde_json::from_str(quoted).ok()?;
+        return Some((Cow::Owned(text), rest));
+    }
+    Some((Cow::Borrowed(&quoted[1..last]), rest))
+}
+
+/// The text after the number at the start of `json`. `None` if it is too long or too large.
+fn skip_number(json: &str) -> Option<&str> {
+    const DIGITS_MAX: usize = 308;
+    let is_part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
+    let (number, rest) = json.split_at(json.bytes().take_while(is_part).count());
+
+    let is_too_long = number.bytes().filter(u8::is_ascii_digit).count() > DIGITS_MAX;
+    let is_too_large = number.contains(['e', 'E']) && number.parse::<f64>().ok()?.is_infinite();
+    if is_too_long || is_too_large { None } else { Some(rest) }
+}
+
+fn has_duplicates(keys: &mut [Cow<'_, str>]) -> bool {
+    keys.sort_unstable();
+    keys.windows(2).any(|pair| pair[0] == pair[1])
 }
 
 /// A JSON object or array, on one line.
@@ -125,6 +178,28 @@ mod tests {
 
     fn shown(bytes: &[u8]) -> String {
         serde_json::to_string(&Content::of(bytes)).expect("the content can be serialized")
+    }
+
+    #[test]
+    fn json_that_other_parsers_reject_is_text_and_returns_byte_for_byte() {
+        for (json, is_embedded) in [
+            (r#"{"a":"\ud83d"}"#, false),
+            (r#"["\uDE00\uD83D"]"#, false),
+            (r#"{"\udc00":1}"#, false),
+            (r#"["\ud83d\ude00","\\ud83d","\u0000","é"]"#, true),
+            (r#"{"a":1,"b":{"c":[]},"a" :2}"#, false),
+            (r#"[{"a":1,"\u0061":2}]"#, false),
+            (r#"{"hex":"00","hex":"01"}"#, false),
+            (r#"{"a":{"a":"a"},"b":[{"a":1},{"a":true}]}"#, true),
+            ("[1e999]", false),
+            ("[-1.8E+308]", false),
+            (r#"[1.7e308,1e-999,-0,"1e999"]"#, true),
+        ] {
+            let written = shown(json.as_bytes());
+            assert_eq!(written == json, is_embedded, "{written}");
+            let read = Content::parse(&RawValue::from_string(written).unwrap());
+            assert_eq!(read, Ok(Some(Bytes::from(json))));
+        }
     }
 
     #[test]

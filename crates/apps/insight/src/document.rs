@@ -131,7 +131,8 @@ impl From<Decoded> for DecodedFields {
         match form {
             Form::Schema { id, .. } => {
                 let json = embedded(text);
-                let why = "the JSON is nested too deeply, or a number has too many digits";
+                let why = "the JSON is nested too deeply, or has a huge number, a lone surrogate \
+                           or a repeated key";
                 let schema_error = if json.is_none() { Some(why.to_owned()) } else { None };
                 Self { json, schema_id: Some(id), schema_error }
             }
