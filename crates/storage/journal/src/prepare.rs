@@ -278,6 +278,12 @@ impl Preparer {
         self.disk.free_space(&self.dir).is_ok_and(|space| space.free > self.file_bytes)
     }
 
+    /// Whether `bytes` are known not to fit. An attempt to allocate them would take the last free
+    /// byte before it fails, and a concurrent write to a growing file would then stop the node.
+    fn lacks_space_for(&self, bytes: u64) -> bool {
+        self.disk.free_space(&self.dir).is_ok_and(|space| space.total > 0 && space.free < bytes)
+    }
+
     /// How many purged files may be kept without erasing them. The number shrinks as the free disk
     /// space shrinks.
     fn spares_allowed(&self, is_filling_slowly: bool) -> usize {
@@ -390,7 +396,8 @@ impl Preparer {
 
         let file: Arc<dyn DiskFile> = self.disk.open(path, OpenMode::ReadWrite)?.into();
         let bytes = file.len()?;
-        if bytes < self.file_bytes {
+        // A file that stays short grows as it is written.
+        if bytes < self.file_bytes && !self.lacks_space_for(self.file_bytes - bytes) {
             fill_zeros(&*file, bytes, self.file_bytes)?;
         }
         Ok(file)
@@ -400,6 +407,9 @@ impl Preparer {
         let temporary = path.with_extension("new");
         if self.disk.exists(&temporary)? {
             self.disk.remove_file(&temporary)?;
+        }
+        if !matches!(blocks, Blocks::Missing) && self.lacks_space_for(self.file_bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
         }
 
         quipu_failpoint::hit("journal.create.before");
