@@ -153,3 +153,63 @@ async fn a_node_starts_on_a_disk_that_another_program_filled_and_deletes_topics_
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
     is_writable(&client).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a minute"]
+async fn a_full_journal_disk_refuses_writes_and_the_node_starts_on_it_needs_root() -> Result<()> {
+    const JOURNAL_BYTES: u64 = 48 << 20;
+    let dir = tempfile::tempdir()?;
+    // Only a lack of space causes checkpoints.
+    let settings = ["cluster.shards-per-node=1", "storage.checkpoint-interval=10m"];
+    let settings = settings.map(str::to_owned).into();
+    let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, settings, ..<_>::default() })?;
+    let journal = cluster.node(1).dir().join("data/journal");
+    let _disk = Image::create(dir.path().join("image"), journal.clone(), JOURNAL_BYTES)?;
+    cluster.start_all()?;
+    cluster.wait_healthy().await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+
+    let producer = client.producer().compression(Codec::None).delivery_timeout(WAIT).build()?;
+    let mut acked = 2 * JOURNAL_BYTES / u64::try_from(BLOCK)?;
+    for _ in 0..acked {
+        let record = NewRecord::new(TOPIC, vec![7; BLOCK]);
+        producer.publish(record).await.with_context(|| cluster.tails())?;
+    }
+
+    // Another program takes all the space, including whatever the node frees.
+    let foreign = journal.join("other.log");
+    let file = std::fs::File::create(&foreign)?;
+    let take_space = || while std::io::Write::write_all(&mut &file, &[1; 1024]).is_ok() {};
+    let keep_taking = async {
+        loop {
+            take_space();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let refusal = async {
+        until("the node to notice the full disk", WAIT, async || {
+            client.admin().describe_cluster().await?.storage_full.context("not yet")
+        })
+        .await?;
+        fill(&client).await
+    };
+    tokio::select! {
+        () = keep_taking => {}
+        count = refusal => acked += count?,
+    }
+    ensure!(!cluster.node(1).has_died(), "the node must not exit");
+
+    cluster.node(1).kill()?;
+    take_space();
+    drop(file);
+    ensure!(journal.join("reserve-start").exists(), "a reserve must be left for the start");
+    cluster.node(1).start()?;
+    let kept = kept_records(&client).await.with_context(|| cluster.tails())?;
+    assert_eq!(u64::try_from(kept.len())?, acked);
+
+    std::fs::remove_file(&foreign)?;
+    is_writable(&client).await.with_context(|| cluster.tails())?;
+    cluster.node(1).kill()?;
+    Ok(())
+}

@@ -320,10 +320,13 @@ impl Consensus {
     /// returns the new state.
     pub fn record_disk_space(&self, free: u64, required: u64) -> Option<DiskState> {
         let new_state = self.disk().record_measurement(free, required);
-        if new_state.is_some() {
-            self.peers.request_heartbeat();
-        }
-        new_state
+        new_state.inspect(|_| self.peers.request_heartbeat())
+    }
+
+    /// As [`Self::record_disk_space`], for the journal's own disk.
+    pub fn record_journal_space(&self, free: u64, required: u64) -> Option<DiskState> {
+        let new_state = self.disk().record_journal_measurement(free, required);
+        new_state.inspect(|_| self.peers.request_heartbeat())
     }
 
     /// Tells the other nodes to move no leadership to this one.

@@ -23,9 +23,11 @@ const ESTIMATE_DIVISOR: u64 = 2;
 const HYSTERESIS_DIVISOR: u64 = 8;
 /// Each byte is written twice: to the journal and to its partition.
 const COPIES: u64 = 2;
+/// The journal is purged early while its disk has less than this multiple of the required space.
+const PURGE_FACTOR: u64 = 2;
 
-/// The state of a node's free disk space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The state of a node's free disk space. A greater state is worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum DiskState {
     /// There is enough space.
@@ -49,12 +51,9 @@ impl DiskState {
 /// full.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    /// A [`DiskState`], as measured.
-    state: AtomicU8,
-    /// Free bytes at the last measurement.
-    free: AtomicU64,
-    /// Bytes that must stay free, or 0 if the disk is not being measured.
-    required: AtomicU64,
+    data: Volume,
+    /// It is measured only if the journal has a disk of its own.
+    journal: Volume,
     /// Bytes admitted since the last measurement began.
     admitted_bytes: AtomicU64,
     /// Bytes admitted in the interval before the last measurement. They are still counted, because
@@ -65,6 +64,42 @@ pub struct DiskSpace {
     reserved_bytes: AtomicU64,
     /// Notified when an early measurement is needed.
     due: Notify,
+}
+
+/// The last measurement of one disk.
+#[derive(Debug, Default)]
+struct Volume {
+    /// A [`DiskState`].
+    state: AtomicU8,
+    free: AtomicU64,
+    /// Bytes that must stay free, or 0 if the disk is not being measured.
+    required: AtomicU64,
+}
+
+impl Volume {
+    fn record(&self, free: u64, required: u64) -> Option<DiskState> {
+        let before = self.state();
+        let after = next_state(free, required, before);
+        self.free.store(free, Ordering::Release);
+        self.required.store(required, Ordering::Release);
+        self.state.store(after as u8, Ordering::Release);
+        (before != after).then_some(after)
+    }
+
+    fn state(&self) -> DiskState {
+        let state = self.state.load(Ordering::Acquire);
+        DiskState::ALL.into_iter().find(|it| *it as u8 == state).unwrap_or_default()
+    }
+
+    /// The space that is left after `taken` more bytes.
+    fn space_after(&self, taken: u64) -> Full {
+        let free = self.free.load(Ordering::Acquire).saturating_sub(taken);
+        Full { free, required: self.required.load(Ordering::Acquire) }
+    }
+
+    fn full(&self) -> Option<Full> {
+        (self.state() != DiskState::Enough).then(|| self.space_after(0))
+    }
 }
 
 /// The additional space that a snapshot needs for its installation. It is released on drop.
@@ -84,7 +119,7 @@ impl Reservation {
     /// Admits `bytes` more bytes and reserves the same amount for the installation.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Full> {
         let bytes = to_u64(bytes);
-        let needed = Needed { now: bytes, later: bytes };
+        let needed = Needed { now: bytes, later: bytes, journal: 0 };
         self.space.try_admit(needed, DiskState::Short, CRITICAL_DIVISOR)?;
         self.bytes += bytes;
         Ok(())
@@ -107,12 +142,19 @@ impl DiskSpace {
 
     /// Records a measurement. Returns the new state if it changed.
     pub(crate) fn record_measurement(&self, free: u64, required: u64) -> Option<DiskState> {
-        let before = self.measured_state();
-        let after = next_state(free, required, before);
-        self.free.store(free, Ordering::Release);
-        self.required.store(required, Ordering::Release);
-        self.state.store(after as u8, Ordering::Release);
-        (before != after).then_some(after)
+        self.data.record(free, required)
+    }
+
+    /// As [`Self::record_measurement`], for the journal's own disk.
+    pub(crate) fn record_journal_measurement(&self, free: u64, required: u64) -> Option<DiskState> {
+        self.journal.record(free, required)
+    }
+
+    /// Whether the journal's own disk is so low that checkpoints must release all sealed files.
+    #[must_use]
+    pub fn is_journal_low(&self) -> bool {
+        let Full { free, required } = self.journal.space_after(0);
+        free < required.saturating_mul(PURGE_FACTOR)
     }
 
     /// Waits until an early measurement is needed, because a write was rejected based on the
@@ -135,10 +177,7 @@ impl DiskSpace {
     /// [`Full`] if there is too little free space. The call then reserves no space.
     pub fn admit_entries(&self, bytes: usize) -> Result<(), Full> {
         let result = self.try_admit(Needed::for_entries(bytes), DiskState::Short, CRITICAL_DIVISOR);
-        if result.is_err()
-            && bytes <= SMALL_BYTES
-            && self.estimated_free_bytes() >= SHUTDOWN_RESERVE_BYTES
-        {
+        if result.is_err() && bytes <= SMALL_BYTES && self.has_shutdown_reserve() {
             self.admitted_bytes.fetch_add(Needed::for_entries(bytes).now, Ordering::AcqRel);
             return Ok(());
         }
@@ -148,18 +187,21 @@ impl DiskSpace {
     /// Accounts for a write, unless the measured state is worse than `worst_state`, or the write
     /// would leave less than `required / divisor` bytes free.
     fn try_admit(&self, needed: Needed, worst_state: DiskState, divisor: u64) -> Result<(), Full> {
-        let Needed { now, later } = needed;
-        let required = self.required.load(Ordering::Acquire);
-        let free_bytes = self.estimated_free_bytes();
-        let state = self.measured_state();
+        let Needed { now, later, journal } = needed;
+        let check = |state: DiskState, space: Full, bytes: u64| -> Result<(), Full> {
+            if state > worst_state {
+                return Err(space);
+            }
+            if space.required > 0 && space.free < bytes.saturating_add(space.required / divisor) {
+                self.due.notify_one();
+                return Err(space);
+            }
+            Ok(())
+        };
 
-        if state as u8 > worst_state as u8 {
-            return Err(Full { free: free_bytes, required });
-        }
-        if required > 0 && free_bytes < now.saturating_add(later).saturating_add(required / divisor)
-        {
-            self.due.notify_one();
-            return Err(Full { free: free_bytes, required });
+        check(self.data.state(), self.estimate_data(), now.saturating_add(later))?;
+        if journal > 0 {
+            check(self.journal.state(), self.estimate_journal(), journal)?;
         }
 
         self.admitted_bytes.fetch_add(now, Ordering::AcqRel);
@@ -167,40 +209,45 @@ impl DiskSpace {
         Ok(())
     }
 
-    fn estimated_free_bytes(&self) -> u64 {
-        let admitted_bytes = self
-            .admitted_bytes
-            .load(Ordering::Acquire)
-            .saturating_add(self.earlier_admitted_bytes.load(Ordering::Acquire));
-        let reserved_bytes = self.reserved_bytes.load(Ordering::Acquire);
-        self.free
-            .load(Ordering::Acquire)
-            .saturating_sub(admitted_bytes)
-            .saturating_sub(reserved_bytes)
+    fn has_shutdown_reserve(&self) -> bool {
+        [self.estimate_data(), self.estimate_journal()]
+            .iter()
+            .all(|space| space.required == 0 || space.free >= SHUTDOWN_RESERVE_BYTES)
     }
 
-    /// The state at the last measurement.
+    fn unmeasured_bytes(&self) -> u64 {
+        let admitted_bytes = self.admitted_bytes.load(Ordering::Acquire);
+        admitted_bytes.saturating_add(self.earlier_admitted_bytes.load(Ordering::Acquire))
+    }
+
+    fn estimate_data(&self) -> Full {
+        let reserved_bytes = self.reserved_bytes.load(Ordering::Acquire);
+        self.data.space_after(self.unmeasured_bytes().saturating_add(reserved_bytes))
+    }
+
+    fn estimate_journal(&self) -> Full {
+        self.journal.space_after(self.unmeasured_bytes() / COPIES)
+    }
+
+    /// The state of the worse disk at the last measurement.
     #[must_use]
     pub fn measured_state(&self) -> DiskState {
-        let state = self.state.load(Ordering::Acquire);
-        DiskState::ALL.into_iter().find(|it| *it as u8 == state).unwrap_or_default()
+        self.data.state().max(self.journal.state())
     }
 
     /// The error with which writes are rejected, if the last measurement found too little free
     /// space.
     #[must_use]
     pub fn full(&self) -> Option<Full> {
-        let required = self.required.load(Ordering::Acquire);
-        let free = self.free.load(Ordering::Acquire);
-        (self.measured_state() != DiskState::Enough).then_some(Full { free, required })
+        self.data.full().or_else(|| self.journal.full())
     }
 
-    /// Bytes that may be written before writes are rejected.
+    /// Bytes that may be written to the data directory before writes are rejected.
     #[must_use]
     pub fn spare(&self) -> u64 {
-        match self.required.load(Ordering::Acquire) {
-            0 => u64::MAX,
-            required => self.estimated_free_bytes().saturating_sub(required),
+        match self.estimate_data() {
+            Full { required: 0, .. } => u64::MAX,
+            Full { free, required } => free.saturating_sub(required),
         }
     }
 }
@@ -210,11 +257,13 @@ struct Needed {
     now: u64,
     /// Additional bytes that will be needed when the received snapshot is installed. 0 for entries.
     later: u64,
+    /// The part of `now` that goes to the journal. 0 for a snapshot.
+    journal: u64,
 }
 
 impl Needed {
     fn for_entries(bytes: usize) -> Self {
-        Self { now: to_u64(bytes).saturating_mul(COPIES), later: 0 }
+        Self { now: to_u64(bytes).saturating_mul(COPIES), later: 0, journal: to_u64(bytes) }
     }
 }
 

@@ -335,7 +335,10 @@ fn is_empty(disk: &dyn Disk, path: &Path) -> Result<bool, IdentityError> {
     }
     let entries =
         disk.read_dir(path).map_err(|error| IdentityError::Io { path: path.to_owned(), error })?;
-    Ok(entries.iter().all(|entry| stays_on_disk(&entry.name) || entry.name == OWNER_FILE))
+    // The files of the disk reserve only hold space.
+    let holds_no_data =
+        |name: &str| stays_on_disk(name) || name == OWNER_FILE || name.starts_with("reserve");
+    Ok(entries.iter().all(|entry| holds_no_data(&entry.name)))
 }
 
 /// Whether an entry belongs to the mounted file system itself and must stay in place.

@@ -1,5 +1,6 @@
 //! Measures and reports free disk space, so that writes can be refused before the disk is full.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +28,10 @@ const JOURNAL_TOTAL: &str = "quipu_journal_disk_total_bytes";
 /// The directory to measure, and the consensus layer that receives the result.
 pub(crate) struct DiskGauge {
     pub(crate) dir: PathBuf,
-    /// The journal's directory, which may be on another disk. The free space there is only reported
-    /// and never blocks writes, because checkpoints limit the journal's size.
+    /// The journal's directory, which may be on another disk.
     pub(crate) journal_dir: PathBuf,
+    /// The configured `journal.file-bytes`.
+    pub(crate) journal_file_bytes: u64,
     /// The configured `storage.min-free`.
     pub(crate) min_free: u64,
     pub(crate) consensus: Arc<Consensus>,
@@ -65,16 +67,20 @@ impl DiskGauge {
             let keeps_reserve = self.min_free > 0;
             let journal_dir = self.journal_dir.clone();
             let measurement = run_blocking(move || {
-                publish_journal_space(&journal_dir);
-                let space = measure(&dir)?;
-                if keeps_reserve && let Err(error) = reserve::adjust(&dir, space) {
-                    tracing::debug!(%error, "cannot adjust the disk reserve");
-                }
-                Ok::<_, std::io::Error>(space)
+                let data = measure_and_reserve(&dir, keeps_reserve)?;
+                let journal = measure_journal(&dir, &journal_dir, keeps_reserve);
+                Ok::<_, std::io::Error>((data, journal))
             });
 
             match measurement.await {
-                Ok(Ok(space)) => self.publish_space(space),
+                Ok(Ok((data, journal))) => {
+                    match journal {
+                        Ok(Some(space)) => self.record_journal_space(space),
+                        Ok(None) => {}
+                        Err(error) => tracing::warn!(%error, "the journal cannot be measured"),
+                    }
+                    self.publish_space(data);
+                }
                 Ok(Err(error)) => tracing::warn!(%error, "the disk cannot be measured"),
                 Err(_job_lost) => return,
             }
@@ -83,6 +89,27 @@ impl DiskGauge {
             // The next measurement follows a request for one or the timeout, whichever is first.
             let due = self.consensus.disk().measurement_due();
             let _ = tokio::time::timeout(INTERVAL.saturating_sub(INTERVAL_MIN), due).await;
+        }
+    }
+
+    fn record_journal_space(&self, Space { free, total }: Space) {
+        // The journal takes its space a whole file at a time.
+        let required = match required_bytes(self.min_free, total) {
+            0 => 0,
+            bytes => bytes.max(self.journal_file_bytes),
+        };
+
+        match self.consensus.record_journal_space(free, required) {
+            None => {}
+            Some(DiskState::Enough) => {
+                tracing::info!(free, required, "the journal's disk has enough free space again")
+            }
+            Some(DiskState::Short | DiskState::Critical) => tracing::warn!(
+                free,
+                required,
+                "the journal's disk is low on space: writes are refused until checkpoints free \
+                 some; grow that disk, or delete other files on it"
+            ),
         }
     }
 
@@ -115,12 +142,25 @@ impl DiskGauge {
     }
 }
 
-/// Sets the gauges of the journal's disk. No decision depends on them, so a failure is ignored.
-fn publish_journal_space(journal_dir: &Path) {
-    if let Ok(space) = measure(journal_dir) {
-        gauge!(JOURNAL_FREE).set(space.free as f64);
-        gauge!(JOURNAL_TOTAL).set(space.total as f64);
+/// Sets the gauges of the journal's disk. Returns its space, unless it is the disk of `dir`.
+fn measure_journal(
+    dir: &Path,
+    journal_dir: &Path,
+    keeps_reserve: bool,
+) -> std::io::Result<Option<Space>> {
+    let has_own_disk = journal_dir.metadata()?.dev() != dir.metadata()?.dev();
+    let space = measure_and_reserve(journal_dir, keeps_reserve && has_own_disk)?;
+    gauge!(JOURNAL_FREE).set(space.free as f64);
+    gauge!(JOURNAL_TOTAL).set(space.total as f64);
+    Ok(has_own_disk.then_some(space))
+}
+
+fn measure_and_reserve(dir: &Path, keeps_reserve: bool) -> std::io::Result<Space> {
+    let space = measure(dir)?;
+    if keeps_reserve && let Err(error) = reserve::adjust(dir, space) {
+        tracing::debug!(%error, "cannot adjust the disk reserve");
     }
+    Ok(space)
 }
 
 pub(crate) fn measure(dir: &Path) -> std::io::Result<Space> {

@@ -4,7 +4,7 @@
 //! topics still need a little space, and if they cannot run, the node cannot free any more. The
 //! reserve consists of two files. The running node deletes the first file, but the other program
 //! may use up that space too if it is still writing. The second file is therefore kept for the next
-//! start.
+//! start. A journal with a disk of its own has a reserve there too.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +14,7 @@ use rustix::fs::FallocateFlags;
 
 use crate::disk_gauge::Space;
 
-/// The reserve file in the data directory that is released while the node runs.
+/// The reserve file that is released while the node runs.
 const RUNNING: &str = "reserve";
 /// The reserve file that is released at startup.
 const START: &str = "reserve-start";

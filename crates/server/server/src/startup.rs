@@ -49,6 +49,8 @@ use rebuild::DamagedNode;
 const FIRST_CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
 /// Poll interval of the readiness check.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often the metadata group checks whether the journal needs its space.
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node that was started.
 pub struct Node {
@@ -154,6 +156,7 @@ pub(crate) async fn start(
     let gauge = DiskGauge {
         dir: config.node.data_dir.clone(),
         journal_dir: local::journal_dir(config),
+        journal_file_bytes: config.journal.file_bytes,
         min_free: config.storage.min_free,
         consensus: Arc::clone(&consensus),
     };
@@ -434,6 +437,18 @@ fn serve_peers(consensus: &Arc<Consensus>, port: Port, tasks: &TaskGroup) {
     });
 }
 
+/// Resolves when the journal's disk is low, and the metadata group has entries in a sealed file.
+async fn metadata_pins_low_journal(consensus: &Consensus) {
+    loop {
+        tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
+        if consensus.disk().is_journal_low()
+            && consensus.group(ShardId::METADATA).is_some_and(|it| it.pins_journal_files())
+        {
+            return;
+        }
+    }
+}
+
 /// Checkpoints the metadata group at a fixed interval. No size limit is needed, because the group
 /// hosts no partitions and its log grows slowly.
 fn spawn_metadata_checkpointer(consensus: &Arc<Consensus>, interval: Duration, tasks: &TaskGroup) {
@@ -441,7 +456,8 @@ fn spawn_metadata_checkpointer(consensus: &Arc<Consensus>, interval: Duration, t
     tasks.spawn("metadata", OnExit::StopNode, async move {
         let mut pause = interval.min(FIRST_CHECKPOINT_AFTER);
         loop {
-            tokio::time::sleep(pause).await;
+            // The checkpoint follows a shortage of space or the pause, whichever is first.
+            let _ = tokio::time::timeout(pause, metadata_pins_low_journal(&consensus)).await;
             pause = interval;
             let Some(group) = consensus.group(ShardId::METADATA) else { continue };
             if let Err(error) = group.checkpoint().await {

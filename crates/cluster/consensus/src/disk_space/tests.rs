@@ -112,3 +112,25 @@ async fn load_between_two_measurements_is_counted() {
     space.record_measurement(1_200, 1_000);
     assert_eq!(space.admit(100), Ok(()), "the admitted bytes are on disk by now");
 }
+
+#[test]
+fn the_disk_of_the_journal_is_purged_first_and_then_limits_only_entries() {
+    let space = Arc::<DiskSpace>::default();
+    space.record_measurement(1 << 30, 1_000);
+    assert!(!space.is_journal_low());
+
+    assert_eq!(space.record_journal_measurement(1_900, 1_000), None);
+    assert!(space.is_journal_low());
+    assert_eq!(space.admit(1_000), Ok(()));
+    assert_eq!(space.admit(1_000), Err(Full { free: 900, required: 1_000 }));
+
+    assert_eq!(space.record_journal_measurement(200, 1_000), Some(Critical));
+    assert_eq!(space.measured_state(), Critical);
+    assert_eq!(space.full(), Some(Full { free: 200, required: 1_000 }));
+    assert!(space.admit_entries(1).is_err());
+    assert_eq!(Reservation::new(Arc::clone(&space), 0).grow(5_000), Ok(()));
+    assert!(space.spare() > 1 << 29);
+
+    assert_eq!(space.record_journal_measurement(9_000, 1_000), Some(Enough));
+    assert_eq!((space.is_journal_low(), space.admit(1)), (false, Ok(())));
+}

@@ -82,9 +82,11 @@ impl RaftGroup {
 
     /// The last entry of this log that is stored in an old journal file, and so keeps that file
     /// from being recycled. A file is old if it exceeds the age limit, or if `journal_bytes_kept`
-    /// bytes were written after it.
+    /// bytes were written after it. While the journal's disk is low, every sealed file is old.
     fn last_pinning_entry(&self) -> Option<LogIndex> {
-        self.inner.journal.last_in_old_files(self.inner.config.journal_bytes_kept)
+        let is_low = self.inner.peers.disk().is_journal_low();
+        let bytes_kept = if is_low { 0 } else { self.inner.config.journal_bytes_kept };
+        self.inner.journal.last_in_old_files(bytes_kept)
     }
 
     /// Whether this log keeps old journal files from being recycled. A file is old if it exceeds

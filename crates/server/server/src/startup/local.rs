@@ -52,12 +52,15 @@ pub(crate) struct Local {
 /// Locks the data directory and records the start.
 pub(super) async fn identify(config: &Config) -> anyhow::Result<Identity> {
     let dir = config.node.data_dir.clone();
+    let journal = journal_dir(config);
     let node = config.node.id;
     let job = tokio::task::spawn_blocking(move || {
         // Startup needs a little disk space. If the directory does not exist yet, there is no
         // reserve to release.
-        if let Ok(space) = disk_gauge::measure(&dir) {
-            reserve::release_at_start(&dir, space);
+        for volume in [&dir, &journal] {
+            if let Ok(space) = disk_gauge::measure(volume) {
+                reserve::release_at_start(volume, space);
+            }
         }
         Identity::open(quipu_disk::real(), &dir, node, None)
     });
