@@ -19,7 +19,7 @@ const WAIT: Duration = Duration::from_secs(60);
 const STEPS: u32 = 6;
 
 async fn begin(client: &Client) -> Result<BackupPoint> {
-    Ok(Box::pin(client.admin().begin_backup(|_| ())).await?)
+    Ok(Box::pin(client.admin().begin_backup(&[], |_| ())).await?)
 }
 
 fn partitions<'a>(point: &'a BackupPoint, name: &str) -> Vec<&'a BackupPartition> {

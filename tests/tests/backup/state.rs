@@ -84,7 +84,7 @@ async fn a_topic_is_served_only_when_it_is_complete_and_has_its_positions() -> R
         old.publish(NewRecord::new(TOPIC, value)).await?;
     }
     old.admin().delete_records(TOPIC, 0, Some(1)).await?;
-    let point = old.admin().begin_backup(|_| ()).await?;
+    let point = old.admin().begin_backup(&[], |_| ()).await?;
 
     let mut cluster = Cluster::prepare(one_node())?;
     cluster.node(1).set_flag(&format!("listeners.kafka={port}"));
@@ -169,7 +169,7 @@ async fn queues_stores_and_sagas_continue_from_the_backup_point() -> Result<()> 
     receiver.receive(1, WAIT).await?;
     let second = receiver.receive(1, WAIT).await?.pop().context("no record")?;
     old.queues().settle_one(second.receipt.ack()).await?;
-    let point = old.admin().begin_backup(|_| ()).await?;
+    let point = old.admin().begin_backup(&[], |_| ()).await?;
     // The restored queue will give the same number to its next lock.
     let stale = receiver.receive(1, WAIT).await?.pop().context("no record")?.receipt;
 

@@ -38,12 +38,14 @@ const INHERIT_PAUSE: Duration = Duration::from_millis(100);
 /// reason why the run failed, so the wait must be bounded.
 const LAST_SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A complete backup.
+/// A backup that was written.
 #[derive(Debug)]
 pub struct Created {
     pub repository: Repository,
     pub taken_at: TimestampMs,
     pub summary: Summary,
+    /// See [`Manifest::missing_partitions`].
+    pub missing: Vec<String>,
     pub uploaded_objects: u64,
     pub uploaded_bytes: u64,
     /// The longest time for which a shard paused its writes.
@@ -112,7 +114,9 @@ impl<'a> Run<'a> {
 
         let Copier { observer, uploaded, .. } = &self.copier;
         if let Some(view) = view {
-            if outcome.is_err() {
+            // An incomplete backup must not silence the alert on the age of the last backup.
+            let is_complete = outcome.as_ref().is_ok_and(|created| created.missing.is_empty());
+            if !is_complete {
                 view.abandon().await;
             } else if let Err(error) = view.finish().await {
                 observer.warn(&format!("the cluster did not record the backup's time: {error}"));
@@ -157,7 +161,7 @@ impl<'a> Run<'a> {
         let mut point_count = 0;
         loop {
             point_count += 1;
-            let (point, view) = source.begin(observer).await?;
+            let (point, view) = source.begin(self.exclude, observer).await?;
             let pause = point.pause;
             let view = &*slot.insert(view);
 
@@ -308,7 +312,16 @@ impl<'a> Run<'a> {
         let Uploaded { objects: uploaded_objects, bytes: uploaded_bytes, .. } = *uploaded.lock();
         let repository = (*repository).clone();
         let summary = Summary::from(&*manifest.lock());
-        Ok(Created { repository, taken_at, summary, uploaded_objects, uploaded_bytes, pause })
+        let missing = manifest.lock().missing_partitions();
+        Ok(Created {
+            repository,
+            taken_at,
+            summary,
+            missing,
+            uploaded_objects,
+            uploaded_bytes,
+            pause,
+        })
     }
 
     /// Writes the manifest, and returns its time, which is later if another run has the same one.

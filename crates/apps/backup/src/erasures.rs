@@ -19,7 +19,9 @@ impl Repository {
     ) -> Result<()> {
         // Only a backup point has the hashes of the keys.
         let on_retry = |error: &quipu_client::Error| observer.warn(&format!("retrying: {error}"));
-        let point = client.admin().begin_backup(on_retry).await?;
+        // Only the metadata is needed, so no topic must have a leader.
+        let exclude = ["*".to_owned()];
+        let point = client.admin().begin_backup(&exclude, on_retry).await?;
         point.abandon().await;
 
         let erasures = parse(&point.erasures)?;

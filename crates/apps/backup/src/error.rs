@@ -57,6 +57,11 @@ pub enum Error {
     )]
     DamagedObject { url: String, why: String },
     #[error(
+        "backup {backup} lacks {partitions}, which had no leader; choose a complete backup from \
+         `quipu backup list` with --at, or restore the rest with --skip-damaged"
+    )]
+    Incomplete { backup: String, partitions: String },
+    #[error(
         "nothing was pruned, because the newest backup is damaged ({url}: {why}); run `quipu backup \
          create` first"
     )]

@@ -93,6 +93,9 @@ pub struct Partition {
     #[serde(with = "as_base64")]
     pub checkpoint: Bytes,
     pub positions: Vec<Position>,
+    /// Whether the partition had no leader at the backup point. It is then empty, at offset 0.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
     /// The backup point at which the partition was last copied from its start. It is set only while
     /// later runs have done nothing but append objects to that copy.
     pub copied_whole_at: Option<TimestampMs>,
@@ -194,6 +197,12 @@ impl Manifest {
         Ok(())
     }
 
+    /// The partitions that had no leader, each as `TOPIC/INDEX`.
+    pub fn missing_partitions(&self) -> Vec<String> {
+        let missing = self.partitions().filter(|(_, _, partition)| partition.is_missing);
+        missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index)).collect()
+    }
+
     pub fn topic(&self, name: &str) -> Option<&Topic> {
         self.topics.iter().find(|topic| topic.name == name)
     }
@@ -217,6 +226,10 @@ impl Manifest {
 }
 
 impl Topic {
+    pub fn lacks_partitions(&self) -> bool {
+        self.partitions.iter().any(|partition| partition.is_missing)
+    }
+
     /// The ids that the partitions had in the saved cluster.
     pub fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
         let topic = self.id;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quipu_objects::Entry;
-use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs};
+use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs, abridged};
 use serde::Serialize;
 
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, Object, Topic};
 use crate::reader::{MISSING, read_object};
-use crate::repository::{Folder, Repository};
+use crate::repository::{Folder, Repository, time_text};
 
 const CONCURRENT_READS: usize = 4;
 
@@ -29,6 +29,17 @@ pub struct Damage {
 impl From<Damage> for Error {
     fn from(damage: Damage) -> Self {
         Self::DamagedObject { url: damage.url, why: damage.problem }
+    }
+}
+
+impl Manifest {
+    /// Fails if a partition had no leader at the backup point.
+    pub fn check_none_missing(&self) -> Result<()> {
+        let missing = self.missing_partitions();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Incomplete { backup: time_text(self.taken_at), partitions: abridged(missing) })
     }
 }
 
@@ -143,7 +154,10 @@ impl Repository {
             let (summary, problem) = match self.manifest(taken_at).await {
                 Ok(manifest) => {
                     let damage = self.damage_in(&manifest, &inventory).into_iter().next();
-                    (Summary::from(&manifest), damage.map(Error::from))
+                    (
+                        Summary::from(&manifest),
+                        damage.map(Error::from).or_else(|| manifest.check_none_missing().err()),
+                    )
                 }
                 Err(error) if error.is_not_found() => continue,
                 Err(error @ Error::Storage(_)) => return Err(error),

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::args::{BackupKey, BackupLocation, BackupVerb, Format, Global, KeepArgs};
 use crate::connect;
-use crate::exit::Failure;
+use crate::exit::{Failure, INCOMPLETE};
 use crate::output::{self, counted};
 use crate::start_point::{self, time};
 pub(crate) use bar::Bar;
@@ -116,7 +116,11 @@ async fn create(
     document["uploaded_objects"] = created.uploaded_objects.into();
     document["uploaded_bytes"] = created.uploaded_bytes.into();
     document["pause_ms"] = pause_ms.into();
+    document["missing"] = json!(created.missing);
     document["pruned"] = Value::Null;
+    for partition in &created.missing {
+        output::note(&format!("missing: {partition} has no leader"));
+    }
 
     if let Some(keep) = keep {
         // If this machine's clock is ahead of the cluster's, all earlier backups seem expired. So
@@ -129,13 +133,25 @@ async fn create(
             () = stop => Err(Error::Interrupted),
         };
         let pruned =
-            result.with_context(|| format!("backup {taken_at} is complete, but pruning failed"))?;
+            result.with_context(|| format!("backup {taken_at} was created, but pruning failed"))?;
         document["pruned"] = pruned_document(&pruned, PruneMode::Delete);
         if global.output == Format::Table {
             print_pruned(&pruned, PruneMode::Delete)?;
         }
     }
-    if global.output == Format::Json { output::json(&document) } else { Ok(()) }
+    if global.output == Format::Json {
+        output::json(&document)?;
+    }
+
+    if created.missing.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "backup {taken_at} lacks {}; see `quipu doctor` and back up again, or omit those topics \
+         with --exclude",
+        counted(created.missing.len(), "partition")
+    );
+    Err(Failure::with_code(INCOMPLETE, message))
 }
 
 async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
@@ -185,6 +201,7 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         let state = match backup.problem {
             None => "complete",
             Some(Error::Unsupported { .. }) => "unsupported",
+            Some(Error::Incomplete { .. }) => "incomplete",
             Some(_) => "damaged",
         };
         vec![
@@ -232,10 +249,12 @@ async fn verify(
             let mut document = document(&repository, manifest.taken_at, summary);
             document["read"] = thorough.into();
             document["damage"] = json!(damage);
+            document["missing"] = json!(manifest.missing_partitions());
             output::json(&document)?;
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
         Format::Table if damage.is_empty() => {
+            manifest.check_none_missing()?;
             let (state, hint) = if thorough {
                 ("intact", "")
             } else {
@@ -262,7 +281,7 @@ async fn verify(
          the cluster still has them, or choose another backup with --at",
         counted(damage.len(), "damaged object")
     );
-    Ok(())
+    Ok(manifest.check_none_missing()?)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

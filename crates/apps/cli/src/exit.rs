@@ -29,6 +29,8 @@ pub const DENIED: u8 = 4;
 pub const UNAVAILABLE: u8 = 5;
 /// The object to be created already exists, or an object changed concurrently.
 pub const CONFLICT: u8 = 6;
+/// A backup or a restore has finished, but lacks the data that it has listed.
+pub const INCOMPLETE: u8 = 7;
 
 impl Failure {
     /// A failure for an invalid command line.

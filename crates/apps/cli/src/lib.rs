@@ -3,7 +3,7 @@
 //! - Data goes to stdout and human-readable messages go to stderr. `-o json` is a stable format for
 //!   scripts.
 //! - Exit codes: 0 done · 1 failed · 2 usage · 3 not found · 4 denied · 5 unavailable or timed out
-//!   · 6 conflict ([`exit`]).
+//!   · 6 conflict · 7 incomplete ([`exit`]).
 //! - Must not know: the internals of a cluster. Subcommands access it through `quipu-client`.
 //!   The crate `quipu` has those that run a node or read its files, and calls the others.
 //! - Start reading at [`args`].

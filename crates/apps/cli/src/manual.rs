@@ -86,7 +86,7 @@ const INTRODUCTION: &str = "\
 - `-o` or `--output` selects the format: `table`, `json` for scripts, or `raw` for only names or values.
 - A `DURATION` is written as `30s`, `2m` or `90d`, and a `SIZE` as `64KiB`.
 - `--from` and `--until` of the commands that read events take a `POSITION` in each partition. `--since` takes a `TIME`.
-- The exit codes are 0 (success), 1 (failure), 2 (usage error), 3 (not found), 4 (denied), 5 (unavailable) and 6 (conflict).
+- The exit codes are 0 (success), 1 (failure), 2 (usage error), 3 (not found), 4 (denied), 5 (unavailable), 6 (conflict) and 7 (a backup or a restore has finished without some data).
 
 | Task | Commands |
 |---|---|

@@ -30,7 +30,11 @@ pub(super) struct Point {
 pub(super) trait Source {
     type View: View;
 
-    async fn begin(&self, observer: &dyn Observer) -> Result<(Point, Self::View)>;
+    async fn begin(
+        &self,
+        exclude: &[String],
+        observer: &dyn Observer,
+    ) -> Result<(Point, Self::View)>;
 }
 
 /// The batches of a backup point.
@@ -52,9 +56,13 @@ pub(super) struct ClusterView {
 impl Source for Client {
     type View = ClusterView;
 
-    async fn begin(&self, observer: &dyn Observer) -> Result<(Point, ClusterView)> {
+    async fn begin(
+        &self,
+        exclude: &[String],
+        observer: &dyn Observer,
+    ) -> Result<(Point, ClusterView)> {
         let on_retry = |error: &quipu_client::Error| observer.warn(&format!("retrying: {error}"));
-        let mut point = self.admin().begin_backup(on_retry).await?;
+        let mut point = self.admin().begin_backup(exclude, on_retry).await?;
         for topic in point.topics.extract_if(.., |topic| topic.record.is_empty()) {
             observer
                 .warn(&format!("this backup omits topic {}, which is being restored", topic.name));
@@ -126,12 +134,18 @@ impl ClusterView {
         let mut partitions = BTreeMap::<_, Vec<_>>::new();
         for mut partition in take(&mut self.point.partitions) {
             let topic = topic_id(&partition.topic_id)?;
+            let is_missing = self.point.missing_shards.contains(&partition.shard);
+            if is_missing {
+                // They would be beyond the end of the empty partition.
+                positions.remove(&(topic, partition.partition));
+            }
             partitions.entry(topic).or_default().push(Partition {
                 log_start: Offset::new(partition.log_start),
                 end: Offset::new(partition.high_watermark),
                 leader_epoch: LeaderEpoch::new(partition.leader_epoch),
                 checkpoint: take(&mut partition.checkpoint),
                 positions: positions.remove(&(topic, partition.partition)).unwrap_or_default(),
+                is_missing,
                 // The run fills these in when it inherits or copies objects.
                 copied_whole_at: None,
                 objects: Vec::new(),

@@ -120,6 +120,7 @@ impl Plan {
             let cluster = cluster.format_level;
             return Err(RestoreError::Level { backup, cluster });
         }
+        manifest.check_none_missing()?;
         if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
             return Err(Error::from(damage).into());
         }

@@ -19,7 +19,8 @@ pub enum BackupVerb {
     /// Saves one instant of the running cluster.
     ///
     /// A backup has events, positions, queues, schemas and users. The command copies only what
-    /// earlier backups in the location lack, and continues an interrupted run.
+    /// earlier backups in the location lack, and continues an interrupted run. If partitions have
+    /// no leader, it saves the rest, lists them, and exits with code 7.
     #[command(after_help = "Examples:\n  quipu backup create /mnt/backups\n  \
         quipu backup create s3://acme/quipu --keep 7d --keep-daily 30 --exclude 'metrics.*'")]
     Create {
@@ -39,7 +40,7 @@ pub enum BackupVerb {
     List(BackupLocation),
     /// Checks that all objects of a backup exist with their sizes.
     ///
-    /// Needs no cluster. Exits with code 1 if the backup is damaged.
+    /// Needs no cluster. Exits with code 1 if the backup is damaged or incomplete.
     #[command(after_help = "Example:\n  quipu backup verify s3://acme/quipu --thorough")]
     Verify {
         #[command(flatten)]

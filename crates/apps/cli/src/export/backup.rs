@@ -34,6 +34,13 @@ pub(super) async fn export(
     let search = newest_backup_with(&repository, &args.topic, at);
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
+    let missing = manifest.missing_partitions();
+    anyhow::ensure!(
+        missing.is_empty(),
+        "backup {} lacks {}, which had no leader; choose another backup with --at",
+        time(manifest.taken_at),
+        quipu_types::abridged(missing)
+    );
     repository.end_transactions(&mut manifest)?;
 
     output::note(&format!("reading the backup of {}", time(manifest.taken_at)));

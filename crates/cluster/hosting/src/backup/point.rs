@@ -57,6 +57,8 @@ pub struct Point {
     pub pause: Duration,
     /// The nodes that have a view.
     pub nodes: Vec<NodeId>,
+    /// The shards without a leader, whose partitions the point lacks.
+    pub missing_shards: Vec<ShardId>,
 }
 
 /// The payload of [`calls::BACKUP_PREPARE`], [`calls::BACKUP_HOLD`] and [`calls::BACKUP_EXTEND`].
@@ -120,16 +122,26 @@ impl Hosting {
 
         // This node needs a view for the metadata, even if it leads no shard.
         let mut shards_by_leader = BTreeMap::from([(local.id, Vec::new())]);
+        let mut missing_shards = Vec::new();
         for &shard in &shards {
-            let leader =
-                local.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
-            shards_by_leader.entry(leader).or_default().push(shard);
+            match local.leader_of(shard) {
+                Some(leader) => shards_by_leader.entry(leader).or_default().push(shard),
+                // Without its decisions, a restore could tear a transaction in any topic.
+                None if initial_image.coordinator_shards.contains(&shard) => {
+                    return Err(format!(
+                        "shard {shard} has no leader, and stores groups and transactions"
+                    ));
+                }
+                None => missing_shards.push(shard),
+            }
         }
 
         let deadline = deadline.earlier(Deadline::after(&local.clock, ATTEMPT_TIMEOUT));
+        let taking =
+            Box::pin(self.hold_and_release(id, &shards_by_leader, missing_shards, hold, deadline));
         tokio::select! {
             biased;
-            point = Box::pin(self.hold_and_release(id, &shards_by_leader, hold, deadline)) => point,
+            point = taking => point,
             why = self.extend_pauses(id, &shards_by_leader, hold) => Err(why),
         }
     }
@@ -187,6 +199,7 @@ impl Hosting {
         &self,
         id: u64,
         shards_by_leader: &ShardsByLeader,
+        missing_shards: Vec<ShardId>,
         hold: Duration,
         deadline: Deadline,
     ) -> Result<Point, String> {
@@ -196,7 +209,8 @@ impl Hosting {
 
         let image = self.current_image(resume_by).await?;
         let taken_at = local.cluster_time();
-        let shards: Vec<ShardId> = shards_by_leader.values().flatten().copied().collect();
+        let shards: Vec<ShardId> =
+            shards_by_leader.values().flatten().chain(&missing_shards).copied().collect();
         if let Some(shard) = used_shards(&image).find(|shard| !shards.contains(shard)) {
             return Err(format!("shard {shard} came into use during the attempt"));
         }
@@ -217,6 +231,7 @@ impl Hosting {
             taken_at,
             pause,
             nodes: shards_by_leader.keys().copied().collect(),
+            missing_shards,
         })
     }
 

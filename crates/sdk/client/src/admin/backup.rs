@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_proto::{Rpc, v1};
-use quipu_types::{ErrorCode, NodeId, Retry};
+use quipu_types::{ErrorCode, NodeId, Retry, abridged, glob};
 use tokio::time::Instant;
 
 use super::Admin;
@@ -59,6 +59,8 @@ pub struct BackupPoint {
     pub positions: Vec<v1::BackupPosition>,
     /// The transactions whose commit is decided, but may not have reached all partitions.
     pub committed: Vec<v1::BackupTransaction>,
+    /// The shards without a leader. Their entries in `partitions` are empty.
+    pub missing_shards: Vec<u32>,
     id: u64,
     nodes: Vec<u64>,
     shared: Arc<Shared>,
@@ -66,8 +68,15 @@ pub struct BackupPoint {
 
 impl Admin {
     /// Takes a backup point. `on_retry` gets the reason for each retry.
+    ///
+    /// It waits for the leaders of all topics that match no pattern in `exclude`. The last attempt
+    /// accepts a point without them: see [`BackupPoint::missing_shards`].
     #[doc(hidden)]
-    pub async fn begin_backup(&self, mut on_retry: impl FnMut(&Error)) -> Result<BackupPoint> {
+    pub async fn begin_backup(
+        &self,
+        exclude: &[String],
+        mut on_retry: impl FnMut(&Error),
+    ) -> Result<BackupPoint> {
         let started_at = Instant::now();
         let mut hold_ms = HOLD_MS_FIRST;
         let mut pause = RETRY_PAUSE_FIRST;
@@ -77,6 +86,11 @@ impl Admin {
             let may_retry = attempts < ATTEMPTS_MIN || started_at.elapsed() < RETRY_TIMEOUT;
             match self.attempt_backup(hold_ms).await {
                 Err(error) if may_retry && is_transient(&error) => on_retry(&error),
+                Ok(point) if may_retry => {
+                    let Err(error) = point.check_leaders(exclude) else { return Ok(point) };
+                    on_retry(&error);
+                    point.abandon().await;
+                }
                 result => return result,
             }
 
@@ -105,6 +119,7 @@ impl Admin {
             partitions: Vec::new(),
             positions: Vec::new(),
             committed: Vec::new(),
+            missing_shards: response.missing_shards,
             id: response.point,
             nodes: response.nodes,
             shared: Arc::clone(&self.shared),
@@ -119,6 +134,21 @@ impl Admin {
 }
 
 impl BackupPoint {
+    fn check_leaders(&self, exclude: &[String]) -> Result<()> {
+        let names: Vec<_> = self
+            .topics
+            .iter()
+            .filter(|topic| topic.shards.iter().any(|shard| self.missing_shards.contains(shard)))
+            .filter(|topic| !exclude.iter().any(|pattern| glob::matches(pattern, &topic.name)))
+            .map(|topic| topic.name.as_str())
+            .collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let text = format!("partitions of {} have no leader", abridged(names));
+        Err(Error::local(ErrorCode::BackupPointFailed, text))
+    }
+
     /// Fills in the contents of the backup point from the views of all its nodes.
     async fn load_contents(&mut self) -> Result<()> {
         let mut partitions_in_views = BTreeMap::new();

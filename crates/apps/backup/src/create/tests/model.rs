@@ -150,7 +150,7 @@ impl Connection {
 impl Source for Rc<Connection> {
     type View = (Self, [Log; 2]);
 
-    async fn begin(&self, _: &dyn Observer) -> Result<(Point, Self::View)> {
+    async fn begin(&self, _: &[String], _: &dyn Observer) -> Result<(Point, Self::View)> {
         let cluster = &mut *self.cluster.borrow_mut();
         cluster.now += 1;
         let taken_at = TimestampMs::new(cluster.now);
