@@ -292,6 +292,7 @@ impl<'a> Run<'a> {
                 time_text(taken_at),
                 time_text(newest_backup)
             ));
+            manifest.lock().clock = Some(taken_at);
             taken_at = TimestampMs::new(newest_backup.get() + 1);
             manifest.lock().taken_at = taken_at;
         }

@@ -29,6 +29,9 @@ pub struct Manifest {
     pub format_level: FormatLevel,
     /// The backup point. It identifies the backup among those of its cluster.
     pub taken_at: TimestampMs,
+    /// The cluster's time, if `taken_at` was raised to follow the previous backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<TimestampMs>,
     /// Parts of the cluster's settings, which only nodes interpret.
     pub settings: Vec<String>,
     /// The ids of the API tokens.
@@ -203,6 +206,10 @@ impl Manifest {
         missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index)).collect()
     }
 
+    pub(crate) fn incomplete_topics(&self) -> BTreeSet<TopicId> {
+        self.topics.iter().filter(|it| it.lacks_partitions()).map(|it| it.id).collect()
+    }
+
     pub fn topic(&self, name: &str) -> Option<&Topic> {
         self.topics.iter().find(|topic| topic.name == name)
     }
@@ -226,7 +233,7 @@ impl Manifest {
 }
 
 impl Topic {
-    pub fn lacks_partitions(&self) -> bool {
+    pub(crate) fn lacks_partitions(&self) -> bool {
         self.partitions.iter().any(|partition| partition.is_missing)
     }
 

@@ -3,6 +3,8 @@
 //! No lock is used. `docs/formats/backup.md` explains why the order of the steps makes this safe
 //! while other commands create and prune.
 
+mod keep;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,25 +16,15 @@ use crate::error::{Error, Observer, Result};
 use crate::manifest::Object;
 use crate::repository::{Folder, Repository, backup_name, erasure_name};
 use crate::verify::Inventory;
+use keep::Candidate;
+pub use keep::Keep;
 
-const DAY_MS: i64 = 86_400_000;
 /// Age of a progress file at which its run counts as stopped. An active run saves the file every
 /// minute.
 const STOPPED_AFTER: Duration = Duration::from_hours(1);
 /// How long a stopped run can be continued, if no later run has finished.
 const PROGRESS_KEPT: Duration = Duration::from_hours(7 * 24);
 const CONCURRENT_DELETES: usize = 16;
-
-/// What a prune keeps, in addition to the newest backup.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Keep {
-    /// Every backup that is younger than this.
-    pub within: Duration,
-    /// The last backup of each of this many days in UTC, of which the last is today.
-    pub daily: u32,
-    /// Every object that is younger than this, even if no backup needs it.
-    pub grace: Duration,
-}
 
 /// What a prune deleted.
 #[derive(Debug)]
@@ -50,7 +42,8 @@ pub struct Prune<'a> {
     repository: &'a Repository,
     keep: Keep,
     now: TimestampMs,
-    backups: Vec<TimestampMs>,
+    expired_backups: Vec<TimestampMs>,
+    backups_kept: usize,
     /// The manifests and progress files to delete.
     expired: Vec<(Folder, String)>,
     /// The manifests and progress files that need no further reading. They are expired, or the
@@ -60,46 +53,17 @@ pub struct Prune<'a> {
     erasures: BTreeSet<String>,
 }
 
-impl Keep {
-    /// The backups to delete, from a list that starts with the oldest.
-    pub(crate) fn expired(&self, backups: &[TimestampMs], now: TimestampMs) -> Vec<TimestampMs> {
-        let day = |time: TimestampMs| time.get().div_euclid(DAY_MS);
-        let mut expired = Vec::new();
-        // The newest backup has no successor, so it is always kept.
-        for (&time, &next) in backups.iter().zip(backups.iter().skip(1)) {
-            let is_daily = day(time) != day(next) && day(now) - day(time) < i64::from(self.daily);
-            let is_recent = time > before(now, self.within);
-            if !is_daily && !is_recent {
-                expired.push(time);
-            }
-        }
-        expired
-    }
-}
-
 impl<'a> Prune<'a> {
     /// Fails if a manifest that is kept cannot be read, or if the newest backup is damaged.
+    /// `now` gives the age only of files that no backup needs.
     pub async fn plan(repository: &'a Repository, keep: Keep, now: TimestampMs) -> Result<Self> {
         let backups = repository.backups().await?;
         let unused = repository.inventory().await?;
-        if let Some(newest) = backups.last() {
-            match repository.manifest(*newest).await {
-                Ok(manifest) => {
-                    if let Some(damage) = repository.damage_in(&manifest, &unused).pop() {
-                        return Err(Error::NewestDamaged { url: damage.url, why: damage.problem });
-                    }
-                }
-                // Another prune has found a newer backup, and has checked that one.
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let expired_backups = keep.expired(&candidates(repository, &backups, &unused).await?);
+        let backups_kept = backups.len() - expired_backups.len();
 
-        let mut expired: Vec<_> = keep
-            .expired(&backups, now)
-            .into_iter()
-            .map(|time| (Folder::Backups, backup_name(time)))
-            .collect();
+        let mut expired: Vec<_> =
+            expired_backups.iter().map(|time| (Folder::Backups, backup_name(*time))).collect();
         for (run, entry) in repository.progress_files().await? {
             let is_superseded = backups.last().is_some_and(|newest| *newest > entry.modified);
             let age_max = if is_superseded { STOPPED_AFTER } else { PROGRESS_KEPT };
@@ -110,19 +74,27 @@ impl<'a> Prune<'a> {
 
         let erasures = repository.list(Folder::Erasures).await?.into_keys().collect();
         let visited_files = expired.iter().cloned().collect();
-        let mut prune =
-            Self { repository, keep, now, backups, expired, visited_files, unused, erasures };
+        let mut prune = Self {
+            repository,
+            keep,
+            now,
+            expired_backups,
+            backups_kept,
+            expired,
+            visited_files,
+            unused,
+            erasures,
+        };
         prune.spare_used().await?;
         Ok(prune)
     }
 
     /// What [`Self::run`] would delete.
     pub fn summary(&self) -> Pruned {
-        let backups = self.keep.expired(&self.backups, self.now);
         let old_objects = self.old_objects();
         Pruned {
-            backups_kept: self.backups.len() - backups.len(),
-            backups,
+            backups_kept: self.backups_kept,
+            backups: self.expired_backups.clone(),
             objects: old_objects.len(),
             bytes: old_objects.values().map(|entry| entry.bytes).sum(),
             objects_in_grace: self.unused.data.len() - old_objects.len(),
@@ -209,6 +181,38 @@ impl<'a> Prune<'a> {
         self.erasures.retain(|name| erased.contains(name));
         Ok(())
     }
+}
+
+/// Reads the manifests one at a time, and describes the backups, newest first.
+async fn candidates(
+    repository: &Repository,
+    backups: &[TimestampMs],
+    inventory: &Inventory,
+) -> Result<Vec<Candidate>> {
+    let mut candidates = Vec::new();
+    let mut wanted = BTreeSet::new();
+    for &backup in backups.iter().rev() {
+        let is_newest = backups.last() == Some(&backup);
+        let manifest = match repository.manifest(backup).await {
+            Ok(manifest) => manifest,
+            // Another prune has deleted it, and has checked a newer backup.
+            Err(error) if error.is_not_found() => continue,
+            Err(Error::DamagedManifest { .. } | Error::Unsupported { .. }) if !is_newest => {
+                candidates.push(Candidate::unreadable(backup));
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+
+        if is_newest && let Some(damage) = repository.damage_in(&manifest, inventory).pop() {
+            return Err(Error::NewestDamaged { url: damage.url, why: damage.problem });
+        }
+        if candidates.is_empty() {
+            wanted = manifest.incomplete_topics();
+        }
+        candidates.push(Candidate::new(&manifest, inventory, &mut wanted));
+    }
+    Ok(candidates)
 }
 
 fn before(now: TimestampMs, age: Duration) -> TimestampMs {

@@ -123,7 +123,7 @@ async fn create(
     }
 
     if let Some(keep) = keep {
-        // If this machine's clock is ahead of the cluster's, all earlier backups seem expired. So
+        // If this machine's clock is ahead of the cluster's, concurrent runs seem stopped. So
         // the time is capped at the new backup's timestamp plus the time that has elapsed.
         let elapsed_ms = i64::try_from(clock.monotonic().as_millis())?;
         let latest = TimestampMs::new(created.taken_at.get().saturating_add(elapsed_ms));

@@ -328,13 +328,16 @@ async fn a_damaged_manifest_stops_a_prune_but_not_the_next_backup() {
     bench.check().await;
 }
 
-#[test]
-fn a_prune_keeps_recent_backups_the_last_of_each_day_and_the_newest() {
-    let at = |hour: i64| TimestampMs::new(hour * DAY_MS / 24);
-    let backups = [1, 23, 25, 47, 48, 50, 58, 59].map(at);
-    let keep = Keep { within: Duration::from_hours(3), daily: 2, ..Keep::default() };
-    assert_eq!(keep.expired(&backups, at(60)), [1, 23, 25, 48, 50].map(at));
-    assert_eq!(keep.expired(&backups, at(999)), backups[..7]);
+#[tokio::test]
+async fn a_clock_that_was_far_ahead_neither_expires_all_backups_nor_stops_pruning() {
+    let bench = Bench::new().await;
+    let keep = Keep { within: Duration::from_hours(3 * 24), daily: 3, ..Keep::default() };
+    for (day, expected) in [(0, 1), (1, 2), (900, 3), (2, 4), (3, 5), (4, 5), (5, 4)] {
+        bench.cluster.borrow_mut().now = day * DAY_MS;
+        bench.create().await;
+        let prune = Prune::plan(&bench.repository, keep, TimestampMs::new(i64::MAX)).await.unwrap();
+        assert_eq!(prune.run(&Silent).await.unwrap().backups_kept, expected, "day {day}");
+    }
 }
 
 #[test]

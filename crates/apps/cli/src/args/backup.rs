@@ -64,7 +64,8 @@ pub enum BackupVerb {
     Restore(RestoreArgs),
     /// Deletes old backups, and the objects that only they need.
     ///
-    /// The newest backup is always kept. Needs no cluster, and may run while a backup is created.
+    /// The newest backup and the newest complete one are always kept. Needs no cluster, and may
+    /// run while a backup is created.
     #[command(after_help = "Example:\n  \
         quipu backup prune s3://acme/quipu --keep 7d --keep-daily 30 --dry-run")]
     #[command(group(ArgGroup::new("rule").args(["keep", "keep_daily"]).multiple(true).required(true)))]
@@ -141,10 +142,11 @@ pub struct RestoreArgs {
 /// Which backups a prune keeps.
 #[derive(Debug, Args)]
 pub struct KeepArgs {
-    /// Delete the backups that are older than this, such as 7d, except those of --keep-daily.
+    /// Keep the backups that cover this time, such as 7d. A time without backups counts as at most
+    /// a day. Delete the others, except those of --keep-daily.
     #[arg(long, value_name = "DURATION")]
     pub keep: Option<String>,
-    /// Keep the last backup of each of this many days (UTC), including today. Delete the others,
+    /// Keep the last backup of each of this many days (UTC) that have one. Delete the others,
     /// except those of --keep.
     #[arg(long, value_name = "DAYS")]
     pub keep_daily: Option<u32>,
