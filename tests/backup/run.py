@@ -30,6 +30,7 @@ from suite_outcome import Outcome
 TOPIC, PARTITIONS = "numbers", 2
 # The topic of the producers that outlive the restore.
 COUNTED = "counted"
+# The default of --offset-gap.
 GAP = 1_000_000_000
 # KafkaJS cannot read LZ4.
 PUBLISH = ("pub", TOPIC, "--key=k", "--compression=none")
@@ -167,7 +168,7 @@ class Drill(Cluster):
             it.acks.clear()
 
     def restore(self, *options: str) -> None:
-        gap = [f"--offset-gap={self.gap}"] if self.gap else []
+        gap = [] if self.gap == GAP else [f"--offset-gap={self.gap}"]
         self.quipu("backup", "restore", self.s3.url, "--yes", *gap, *options)
         (self.home / "restored").touch()
 

@@ -53,7 +53,8 @@ async fn a_kafka_position_from_before_a_restore_moves_back_to_the_backup_point()
     ensure!(end_of(kafka, old).await? == 12);
 
     client.admin().delete_topic(TOPIC).await?;
-    operator.run(&["backup", "restore", &location, "--topic", TOPIC, "--yes"]).await?.good()?;
+    let restore = ["backup", "restore", &location, "--topic", TOPIC, "--yes", "--offset-gap=0"];
+    operator.run(&restore).await?.good()?;
     publish(&client, TOPIC, 9..15).await?;
     let new = kafka.call(12, metadata_request([TOPIC])).await?.topics[0].partitions[0].leader_epoch;
     ensure!((end_of(kafka, old).await?, end_of(kafka, new).await?) == (9, 15));

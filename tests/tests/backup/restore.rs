@@ -99,7 +99,7 @@ async fn three_nodes_fit_into_one_and_one_into_three_with_positions_schemas_and_
         secured.cluster.kill_all()?;
 
         secured = Secured::start(nodes, &[]).await?;
-        let restore = ["backup", "restore", &location, "--at", &at, "--yes"];
+        let restore = ["backup", "restore", &location, "--at", &at, "--yes", "--offset-gap=0"];
         let plan = secured.as_admin(&restore).await?.good()?.stderr;
         ensure!(plan.contains("without __audit") && !plan.contains("before --at"), "{plan}");
         let client = secured.admin_client().await?;
@@ -151,7 +151,8 @@ async fn a_deleted_topic_returns_into_a_live_cluster() -> Result<()> {
 
     client.admin().delete_topic("fees").await?;
     create(&operator, "b").await?;
-    expect(&operator, "backup restore b --topic fees --yes", 0, "restored 1 topic").await?;
+    expect(&operator, "backup restore b --topic fees --yes --offset-gap 0", 0, "restored 1 topic")
+        .await?;
     assert_eq!((checksums(&client, "fees").await?, positions(&client, "billing").await?), saved);
     ensure!(!send_first_batch(&cluster, "fees").await?.is_duplicate);
 

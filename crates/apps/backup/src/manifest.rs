@@ -80,7 +80,7 @@ pub struct Topic {
     pub retention_ms: Option<u64>,
     /// The `tombstone-retention` of a topic that is or ever was compacted.
     pub tombstone_ms: Option<u64>,
-    /// Whether only the settings were saved. All partitions are then empty, at offset 0.
+    /// Whether only the settings were saved. All partitions are then empty, at their end offsets.
     pub is_excluded: bool,
     /// The topic's partitions, ordered by partition index.
     pub partitions: Vec<Partition>,

@@ -49,7 +49,7 @@ async fn a_damaged_incomplete_or_foreign_backup_is_named_and_nothing_of_it_is_se
     let mut manifests = fs::read_dir(location.join(format!("{id}/backups")))?;
     let manifest = manifests.next().context("a manifest")??.path();
 
-    let restore = "backup restore b --yes";
+    let restore = "backup restore b --yes --offset-gap 0";
     for (path, if_missing) in [(&manifest, (3, "no complete backup")), (&data, (1, "is missing"))] {
         let (intact, name) = (fs::read(path)?, path.file_name().context("a name")?.display());
         fs::write(path, &intact[..intact.len() / 2])?;
@@ -122,7 +122,8 @@ async fn a_second_run_completes_after_the_command_and_leaders_were_killed() -> R
     }
     target.start_all()?;
     target.wait_healthy().await?;
-    let mut first = operator.command(&["backup", "restore", "b", "--yes"])?.spawn()?;
+    let mut first =
+        operator.command(&["backup", "restore", "b", "--yes", "--offset-gap=0"])?.spawn()?;
     for node in [1, 2] {
         target.node(node).wait_exit(WAIT).await?;
     }
@@ -130,7 +131,7 @@ async fn a_second_run_completes_after_the_command_and_leaders_were_killed() -> R
 
     target.node(1).arm("shard.move.import.after=115*off->crash");
     target.start_all()?;
-    expect(&operator, "backup restore b --yes", 0, "continuing").await?;
+    expect(&operator, "backup restore b --yes --offset-gap 0", 0, "continuing").await?;
     target.node(1).wait_exit(WAIT).await?;
     target.start_all()?;
     assert_eq!(checksums(&target.client().await?, "fees").await?, saved);
@@ -155,7 +156,7 @@ async fn a_full_disk_stops_a_restore_until_it_has_space_needs_root() -> Result<(
     ensure!(failed.code != Some(0) && failed.stderr.contains("add disk space"), "{failed:?}");
     fs::remove_file(filler)?;
     is_not_served(&target, "fees").await?;
-    expect(&operator, "backup restore b --yes", 0, "continuing").await?;
+    expect(&operator, "backup restore b --yes --offset-gap 0", 0, "continuing").await?;
     let saved = checksums(&source.client().await?, "fees").await?;
     assert_eq!(checksums(&target.client().await?, "fees").await?, saved);
     Ok(())

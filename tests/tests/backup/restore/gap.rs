@@ -77,7 +77,8 @@ async fn a_second_run_may_change_the_gap_until_a_partition_is_complete() -> Resu
     client.publish(NewRecord::new("fees", "paid").partition(1)).await?;
     expect(&operator, "backup create b --exclude __audit", 0, "").await?;
     expect(&operator, "topic delete fees --yes", 0, "").await?;
-    expect(&operator, "backup restore b --topic fees --dry-run", 0, "without --offset-gap").await?;
+    expect(&operator, "backup restore b --topic fees --dry-run --offset-gap 0", 0, "can skip")
+        .await?;
     let restore = async |name: &str, gap: u64, code: i32, text: &str| {
         let line = format!("backup restore b -y --topic fees --as {name} --offset-gap {gap}");
         expect(&operator, &line, code, text).await
@@ -104,6 +105,32 @@ async fn a_second_run_may_change_the_gap_until_a_partition_is_complete() -> Resu
     restore("b", 5, 0, "plus 10").await?;
     for (topic, ends) in [("a", [20, 21]), ("b", [10, 11])] {
         assert_eq!(Vec::from_iter(checksums(&client, topic).await?.iter().map(|it| it.1)), ends);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_new_events_follow_every_offset_that_a_consumer_has_stored() -> Result<()> {
+    let cluster = cluster_of(1).await?;
+    let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
+    for topic in ["saved", "excluded"] {
+        client.admin().create_topic(NewTopic::new(topic)).await?;
+        publish(&client, topic, 0..10).await?;
+    }
+    expect(&operator, "backup create b --exclude excluded", 0, "").await?;
+
+    for (scope, topics) in [("", vec!["saved", "excluded"]), (" --topic saved", vec!["saved"])] {
+        for &topic in &topics {
+            client.admin().delete_topic(topic).await?;
+        }
+        expect(&operator, &format!("backup restore b --yes{scope}"), 0, "plus 1000000000").await?;
+        for topic in topics {
+            publish(&cluster.client().await?, topic, 100..108).await?;
+            let read = format!("sub {topic} --from 15 --until end -o raw");
+            let values = expect(&operator, &read, 0, "value-100").await?.stdout;
+            assert_eq!(values.lines().count(), 8, "{topic}: {values}");
+            assert_eq!(checksums(&client, topic).await?[0].1, 1_000_000_018);
+        }
     }
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quipu_partition::PartitionCheckpoint;
 use quipu_types::erasure::Erasure;
 use quipu_types::glob::matches;
-use quipu_types::{PartitionId, TimestampMs};
+use quipu_types::{PartitionId, Progress, TimestampMs};
 
 use super::source::Point;
 use crate::error::Observer;
@@ -31,8 +32,16 @@ pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &d
         for topic in topics {
             topic.is_excluded = true;
             for partition in &mut topic.partitions {
-                *partition =
-                    Partition { leader_epoch: partition.leader_epoch, ..Partition::default() };
+                // Keep the end, so that a restore does not use the earlier offsets again.
+                let Partition { end, leader_epoch, .. } = *partition;
+                let checkpoint = PartitionCheckpoint::bare(Progress::new(end, end)).encode();
+                *partition = Partition {
+                    log_start: end,
+                    end,
+                    leader_epoch,
+                    checkpoint,
+                    ..Partition::default()
+                };
             }
         }
     }

@@ -20,6 +20,8 @@ const OWN_TOPICS: [&str; 2] = [TopicName::AUDIT, TopicName::CANARY];
 /// Maximum share of a topic that retention may delete right after the restore. Above it, the user
 /// must choose a retention explicitly.
 const EXPIRED_PERCENT_MAX: u8 = 50;
+/// Covers a day of 10,000 events per second in one partition, and leaves offsets easy to read.
+const OFFSET_GAP_DEFAULT: u32 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -40,6 +42,14 @@ pub enum Scope {
 }
 
 impl Scope {
+    /// The offset gap if the user chooses none. No consumer has an offset in a renamed topic.
+    pub fn default_offset_gap(&self) -> u32 {
+        match self {
+            Self::Topic { source, target, .. } if source != target => 0,
+            Self::Topic { .. } | Self::Cluster => OFFSET_GAP_DEFAULT,
+        }
+    }
+
     /// Advice for giving up an unfinished restore.
     pub fn how_to_abandon(&self) -> String {
         match self {
@@ -280,7 +290,7 @@ impl Plan {
         }
 
         if self.request.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
-            let warning = "without --offset-gap, consumers that keep their own offsets (in a \
+            let warning = "with --offset-gap 0, consumers that keep their own offsets (in a \
                            database, or with Kafka's assign()) can skip new events";
             self.warnings.push(warning.to_owned());
         }

@@ -125,7 +125,7 @@ pub struct RestoreArgs {
     pub retention: Option<String>,
     /// Leave this many offsets unused after the end of each partition, so that a consumer with a
     /// later offset continues at the first new event. Choose more than any partition has received
-    /// since the backup, such as 1000000000.
+    /// since the backup. Default: 1000000000, or 0 with --as.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
     pub offset_gap: Option<u32>,
     /// Restore the topic even if the cluster lacks schemas of the backup.

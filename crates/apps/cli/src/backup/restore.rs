@@ -62,11 +62,12 @@ fn request(args: &RestoreArgs) -> Result<Request> {
     let retention = args.retention.as_ref().map(|text| {
         text.parse().map_err(|why| Failure::usage(format!("--retention {text}: {why}")))
     });
+    let offset_gap = args.offset_gap.unwrap_or_else(|| scope.default_offset_gap());
     Ok(Request {
         scope,
         at: parse_at(args.at.as_deref())?,
         retention: retention.transpose()?,
-        offset_gap: args.offset_gap.unwrap_or(0),
+        offset_gap,
     })
 }
 
@@ -177,6 +178,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     let gap = plan.request.offset_gap;
     if gap > 0 {
         output::note(&format!("with an offset gap of {gap} after each partition"));
+        output::note("if clients have used an earlier restore of this backup, raise --offset-gap");
     }
 
     for warning in &plan.warnings {
