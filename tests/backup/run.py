@@ -24,7 +24,7 @@ import seaweed
 import write_once
 from cluster import NODES, Cluster
 from failover import Counter, stop_counters
-from node import ROOT, Process, assert_equal, until
+from node import ROOT, WAIT, Process, assert_equal, until
 from suite_outcome import Outcome
 
 TOPIC, PARTITIONS = "numbers", 2
@@ -138,6 +138,22 @@ class Drill(Cluster):
         command = [*self.tools["tink"], "-c", program, self.environment["QUIPU_BACKUP_KEY_FILE"], name]
         file = self.s3.request("GET", f"/{name}").stdout
         return subprocess.run(command, input=file, stdout=subprocess.PIPE, check=True).stdout
+
+    def damage_first_object(self) -> range:
+        """Changes one byte in the oldest object of partition 0, and returns its offsets."""
+        saved = self.point[TOPIC][0]["objects"][0]
+        name = re.search(rf"<Key>([^<]*{saved['sha256']}[^<]*)</Key>", self.s3.request("GET").stdout.decode())[1]
+        content = bytearray(self.s3.request("GET", f"/{name}").stdout)
+        content[-1] ^= 1
+        (file := self.home / "damaged").write_bytes(content)
+        headers = ["-HContent-Type: application/octet-stream", f"-Hx-amz-content-sha256: {hashlib.sha256(content).hexdigest()}"]
+        self.s3.request("PUT", f"/{name}", *headers, "--data-binary", f"@{file}").check_returncode()
+        return range(saved["start"], saved["end"])
+
+    def restore_with_code(self, code: int, *options: str) -> Process:
+        command = self.start(["quipu", "backup", "restore", self.s3.url, "--yes", *options])
+        assert command.child.wait(WAIT) == code, command.output()
+        return command
 
     def is_saved(self, event: dict) -> bool:
         return event["offset"] < self.point[event["topic"]][event["partition"]]["end"]
@@ -320,12 +336,31 @@ def a_gap_protects_bare_offsets(drill: Drill) -> None:
     drill.assert_sagas_end()
 
 
+def a_damaged_object_costs_only_its_own_events(drill: Drill) -> None:
+    lost = drill.damage_first_object()
+    saved = filter(drill.is_saved, drill.events(TOPIC))
+    drill.sums[TOPIC] = checksum(it for it in saved if it["partition"] != 0 or it["offset"] not in lost)
+    send(signal.SIGSTOP, drill.worker, *drill.readers.values())
+    drill.replace(3)
+    assert "--skip-damaged" in drill.restore_with_code(1).read("err")
+    result = json.loads(drill.restore_with_code(7, "--skip-damaged", "-o", "json").read("out"))
+    (drill.home / "restored").touch()
+    missing = [(it["topic"], it["partition"], it["offsets"]) for it in result["missing"]]
+    assert_equal(missing, [(TOPIC, 0, {"start": lost.start, "end": lost.stop})])
+    drill.assert_checksums()
+    values = drill.overwrite()
+    send(signal.SIGCONT, drill.worker, *drill.readers.values())
+    drill.assert_nothing_is_skipped(values, "java", "confluent", "kafka-python", "python-queue")
+    drill.assert_sagas_end()
+
+
 # Each drill, the size of its first cluster, whether that requires TLS and logins, and the offset gap.
 DRILLS = [
     (three_nodes_become_one_and_clients_return_after_their_offsets_are_reused, 3, True, 0),
     (one_node_becomes_three_while_clients_retry_and_then_a_leader_is_killed, 1, False, 0),
     (a_deleted_topic_returns_and_clients_return_after_their_offsets_are_reused, 3, True, 0),
     (a_gap_protects_bare_offsets, 1, False, GAP),
+    (a_damaged_object_costs_only_its_own_events, 1, False, GAP),
 ]
 
 

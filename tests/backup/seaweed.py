@@ -65,11 +65,11 @@ class Seaweed:
         assert self.process.child.poll() is None, self.process.output()
         return self.request("PUT").returncode == 0
 
-    def request(self, method: str, path: str = "") -> subprocess.CompletedProcess:
+    def request(self, method: str, path: str = "", *options: str) -> subprocess.CompletedProcess:
         """Sends a request for the bucket, or for a path in it."""
         login = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{KEY}:{SECRET}"]
         command = ["curl", "--fail", "--noproxy", "*", "--max-time", "60", *login, f"-X{method}"]
-        return subprocess.run([*command, f"{self.address}/quipu{path}"], capture_output=True)
+        return subprocess.run([*command, *options, f"{self.address}/quipu{path}"], capture_output=True)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 mod faults;
 mod gap;
 mod golden;
+mod salvage;
 
 use std::time::Duration;
 

@@ -52,8 +52,8 @@ pub enum Error {
     )]
     DamagedErasure { url: String, why: String },
     #[error(
-        "{url} is damaged: {why}; replace it with an intact copy, or choose another backup with \
-         --at and check it with `quipu backup verify --thorough`"
+        "{url} is damaged: {why}; replace it with an intact copy, choose a backup without it \
+         with --at, or get everything else with `quipu backup restore --skip-damaged`"
     )]
     DamagedObject { url: String, why: String },
     #[error(

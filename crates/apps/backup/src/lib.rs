@@ -1,7 +1,7 @@
 //! Backups of a cluster in a directory or an S3 bucket: create, list, verify, prune and restore.
 //!
 //! - Must not know: the server. Checkpoints and metadata are stored as the nodes return them.
-//!   Only `transactions.rs` decodes a checkpoint.
+//!   Only `transactions.rs` and `salvage.rs` decode a checkpoint.
 //! - Invariants: a manifest is written after its objects, and is deleted before them; no file is
 //!   overwritten; no batch is returned before the hash of its object was checked; concurrent runs
 //!   of create and prune need no lock.
@@ -16,6 +16,7 @@ mod prune;
 mod reader;
 mod repository;
 pub mod restore;
+mod salvage;
 mod transactions;
 mod vault;
 mod verify;
@@ -26,6 +27,7 @@ pub use manifest::Manifest;
 pub use prune::{Keep, Prune, Pruned};
 pub use reader::PartitionReader;
 pub use repository::Repository;
+pub use salvage::Loss;
 pub use transactions::CommittedReader;
 pub use vault::{InvalidKey, Key, Vault};
 pub use verify::{Damage, Listed, Summary};

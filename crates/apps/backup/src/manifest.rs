@@ -112,6 +112,9 @@ pub struct Partition {
     /// `checkpoint`.
     #[serde(skip)]
     pub(crate) transactions: Arc<Transactions>,
+    /// The starts of the damaged objects that a restore replaces with empty batches.
+    #[serde(skip)]
+    pub(crate) skipped: BTreeSet<Offset>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,12 @@
 //! Reads the batches of a partition from a backup.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_types::erasure::Erasure;
-use quipu_types::record::ValidatedBatch;
-use quipu_types::{Offset, PartitionId};
+use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
+use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use crate::error::{Error, NOT_AUTHENTIC, Result};
 use crate::manifest::{Object, Partition};
@@ -23,6 +24,7 @@ pub struct PartitionReader {
     objects: std::vec::IntoIter<Object>,
     batches: std::vec::IntoIter<ValidatedBatch>,
     markers: Vec<Bytes>,
+    skipped: BTreeSet<Offset>,
 }
 
 impl PartitionReader {
@@ -46,6 +48,7 @@ impl PartitionReader {
             objects: objects.into_iter(),
             batches: Vec::new().into_iter(),
             markers: partition.markers.clone(),
+            skipped: partition.skipped.clone(),
         }
     }
 
@@ -57,6 +60,9 @@ impl PartitionReader {
             }
 
             let batches = match self.objects.as_slice().first() {
+                Some(object) if self.skipped.contains(&object.start) => {
+                    empty_batches(object, self.from)
+                }
                 Some(object) => read_object(&self.repository, self.id, object).await?,
                 None if self.markers.is_empty() => return Ok(None),
                 // This process has encoded the markers, so all of them are valid.
@@ -77,6 +83,36 @@ impl PartitionReader {
         // The nodes also keep a batch that cannot be decoded, and the receipt reports it.
         erased.unwrap_or(batch)
     }
+}
+
+/// A valid batch, from whose header other headers are derived.
+pub(crate) fn template_batch() -> ValidatedBatch {
+    let mut builder = BatchBuilder::new(TimestampMs::default());
+    builder.push(&Record::default()).expect("an empty record is within all limits");
+    builder.finish_plain()
+}
+
+/// Batches without records for the offsets of an object, starting no earlier than `from`.
+fn empty_batches(object: &Object, from: Offset) -> Vec<ValidatedBatch> {
+    let template = *template_batch().header();
+    let (leader_epoch, _) = object.last_batch;
+
+    let mut batches = Vec::new();
+    let mut base_offset = object.start.max(from);
+    while base_offset < object.end {
+        let record_count = i32::try_from(object.end.get() - base_offset.get()).unwrap_or(i32::MAX);
+        let batch = ValidatedBatch::emptied(&BatchHeader {
+            base_offset,
+            leader_epoch,
+            record_count,
+            last_offset_delta: record_count - 1,
+            max_timestamp: object.newest,
+            ..template
+        });
+        base_offset = batch.header().end_offset();
+        batches.push(batch);
+    }
+    batches
 }
 
 /// Reads an object, and checks its hash and its batches.

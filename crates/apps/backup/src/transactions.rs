@@ -91,7 +91,7 @@ impl<'a> CommittedReader<'a> {
     /// The lookup needs pages of aborted transactions, which are stored in markers. It is
     /// synchronous, so it fails with the offset of a missing page; this function loads that page
     /// and retries.
-    async fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool> {
+    pub(crate) async fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool> {
         loop {
             let page = |marker_offset| {
                 self.pages.get(&marker_offset).cloned().ok_or(InvalidPage(marker_offset))
@@ -138,10 +138,10 @@ mod tests {
     use crate::manifest::{Object, Topic};
     use crate::vault::Vault;
 
-    /// So many aborts fill a page, which the reader must find among the new markers.
-    #[tokio::test]
-    async fn only_transactions_that_were_decided_as_commits_are_read() {
-        const OPEN: u64 = 1_100;
+    const OPEN: u64 = 1_100;
+
+    /// A backup whose open transactions were ended. So many aborts fill a page in a new marker.
+    async fn ended_backup() -> (tempfile::TempDir, Repository, Manifest) {
         let key =
             |at: u64| TransactionKey { producer: ProducerId::new(at.cast_signed()), number: 7 };
         let mut state = PartitionCheckpoint::default();
@@ -186,6 +186,51 @@ mod tests {
         let (_, id, saved) = manifest.partitions().next().unwrap();
         let path = repository.path(Folder::Data, &saved.objects[0].name(id));
         repository.objects.put(&path, content).await.unwrap();
+        (dir, repository, manifest)
+    }
+
+    #[tokio::test]
+    async fn a_damaged_object_costs_the_earlier_offsets_only_if_it_has_a_page() {
+        for (has_page, lost_end, log_start) in [(false, OPEN, 0), (true, 2 * OPEN, 2 * OPEN)] {
+            let (_dir, repository, mut manifest) = ended_backup().await;
+            let saved = &mut manifest.topics[0].partitions[0];
+            if has_page {
+                saved.markers.clear();
+                let markers =
+                    Object { start: Offset::new(OPEN), end: saved.end, ..Object::default() };
+                saved.objects.push(markers);
+            } else {
+                saved.objects[0].run = "lost".to_owned();
+            }
+
+            let damages = repository.verify(&manifest).await.unwrap();
+            let losses = repository.salvage(&mut manifest, &damages).await.unwrap();
+            let offsets = Vec::from_iter(
+                losses
+                    .into_iter()
+                    .filter_map(|it| it.offsets)
+                    .map(|it| (it.start.get(), it.end.get())),
+            );
+            assert_eq!(offsets, [(0, lost_end)]);
+
+            let (_, id, saved) = manifest.partitions().next().unwrap();
+            let state = PartitionCheckpoint::decode(&saved.checkpoint).unwrap();
+            assert_eq!(
+                [state.progress().log_start(), saved.log_start],
+                [Offset::new(log_start); 2]
+            );
+            let mut reader =
+                CommittedReader::new(&repository, id, saved, &Arc::default(), Offset::ZERO);
+            while let Some(batch) = reader.next().await.unwrap() {
+                assert!(batch.header().is_empty());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_transactions_that_were_decided_as_commits_are_read() {
+        let (_dir, repository, manifest) = ended_backup().await;
+        let (_, id, saved) = manifest.partitions().next().unwrap();
         let ended = PartitionCheckpoint::decode(&saved.checkpoint).unwrap();
         assert_eq!([ended.last_stable(), saved.end], [Offset::new(2 * OPEN); 2]);
         let mut reader =

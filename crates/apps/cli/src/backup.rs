@@ -278,7 +278,8 @@ async fn verify(
     ensure!(
         damage.is_empty(),
         "backup {taken_at} has {}; run `quipu backup create`, which copies those offsets again if \
-         the cluster still has them, or choose another backup with --at",
+         the cluster still has them; otherwise choose another backup with --at, or restore the \
+         rest with --skip-damaged",
         counted(damage.len(), "damaged object")
     );
     Ok(manifest.check_none_missing()?)

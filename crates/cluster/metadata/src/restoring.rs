@@ -15,6 +15,17 @@ pub struct Restoring {
     pub is_whole_cluster: bool,
 }
 
+impl Restoring {
+    /// Whether a restore with this name may continue the topic. A restore that skips damaged data
+    /// appends `; ` and a description to the name. It may continue the plain restore, but not the
+    /// reverse, because the plain restore would not report what is missing.
+    #[must_use]
+    pub fn admits(&self, backup: &str) -> bool {
+        backup == self.backup
+            || backup.split_once("; ").is_some_and(|(plain, _)| plain == self.backup)
+    }
+}
+
 /// Why a step of a restore, or a request for a topic that is being restored, is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize)]
 #[op(no_effect)]

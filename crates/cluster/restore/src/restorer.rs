@@ -135,7 +135,7 @@ impl Target {
             return Err(RestoreRefusal::Finished(topic).into());
         };
         match route.arrived_by {
-            Some(move_id) if mark.backup == backup => {
+            Some(move_id) if mark.admits(backup) => {
                 Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, move_id })
             }
             _ => Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into()),

@@ -152,6 +152,7 @@ impl ClusterView {
                 // Only a restore or an export sets these.
                 markers: Vec::new(),
                 transactions: <_>::default(),
+                skipped: <_>::default(),
             });
             let id = PartitionId::new(topic, PartitionIndex::new(partition.partition));
             self.partitions.insert(id, partition);

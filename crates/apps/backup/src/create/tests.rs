@@ -335,7 +335,8 @@ async fn a_clock_that_was_far_ahead_neither_expires_all_backups_nor_stops_prunin
     for (day, expected) in [(0, 1), (1, 2), (900, 3), (2, 4), (3, 5), (4, 5), (5, 4)] {
         bench.cluster.borrow_mut().now = day * DAY_MS;
         bench.create().await;
-        let prune = Prune::plan(&bench.repository, keep, TimestampMs::new(i64::MAX)).await.unwrap();
+        let prune =
+            Prune::plan(&bench.repository, keep, TimestampMs::new(50_000 * DAY_MS)).await.unwrap();
         assert_eq!(prune.run(&Silent).await.unwrap().backups_kept, expected, "day {day}");
     }
 }

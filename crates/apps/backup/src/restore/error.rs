@@ -40,6 +40,11 @@ pub enum RestoreError {
          since; {remedy}"
     )]
     ErasedMeanwhile { remedy: String },
+    #[error(
+        "the unfinished restore cannot continue, because it has skipped other objects than are \
+         damaged now; {remedy}"
+    )]
+    DamageChanged { remedy: String },
 }
 
 impl From<quipu_client::Error> for RestoreError {

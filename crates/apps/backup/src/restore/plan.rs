@@ -10,10 +10,11 @@ use quipu_types::{ErrorCode, TimestampMs, TopicName, abridged, print_duration};
 
 use super::error::RestoreError;
 use super::retention::{Retention, expired_percent};
-use super::steps::{CALLS_MAX, Steps};
+use super::steps::{CALLS_MAX, LOSSES, Steps};
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{ErasureId, Manifest, Partition, Schema, Topic};
 use crate::repository::{Repository, time_text};
+use crate::salvage::{Loss, consequences};
 
 /// The topics that every cluster creates for itself.
 const OWN_TOPICS: [&str; 2] = [TopicName::AUDIT, TopicName::CANARY];
@@ -33,6 +34,8 @@ pub struct Request {
     /// How many offsets stay unused after each partition's backup point. [`Plan::run`] raises it to
     /// the gap that an interrupted run has left.
     pub offset_gap: u32,
+    /// Whether damaged objects and missing partitions become [`Plan::losses`] instead of errors.
+    pub skips_damaged: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +76,7 @@ pub struct Plan {
     pub is_resumed: bool,
     /// The erasures that are applied to the batches.
     pub erasures: Arc<[Erasure]>,
+    pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
     pub request: Request,
     pub(super) repository: Repository,
@@ -95,7 +99,7 @@ pub struct PlannedTopic {
 }
 
 impl Plan {
-    /// Checks everything except the contents of data objects.
+    /// Checks everything except the contents of data objects. To skip damage, it reads those too.
     pub async fn new(
         client: &Client,
         repository: Repository,
@@ -130,12 +134,9 @@ impl Plan {
             let cluster = cluster.format_level;
             return Err(RestoreError::Level { backup, cluster });
         }
-        manifest.check_none_missing()?;
-        if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
-            return Err(Error::from(damage).into());
-        }
 
         repository.end_transactions(&mut manifest)?;
+        let losses = find_losses(&repository, &mut manifest, &request, observer).await?;
         let erasures = repository.later_erasures(&manifest).await?;
         let applied_count = erasures
             .iter()
@@ -144,10 +145,11 @@ impl Plan {
             })
             .count();
         let steps = steps_of(manifest.taken_at).with_erasures(applied_count);
+        let steps = steps.with_losses(&losses, &repository.objects).await;
 
         let is_resumed = unfinished_backup == Some(manifest.taken_at);
-        if is_resumed && mark.is_some_and(|it| it.backup != steps.backup) {
-            return Err(RestoreError::ErasedMeanwhile { remedy: request.scope.how_to_abandon() });
+        if is_resumed && let Some(mark) = mark {
+            check_continuation(&mark.backup, &steps.backup, &request.scope)?;
         }
 
         let mut plan = Self {
@@ -157,6 +159,7 @@ impl Plan {
             now: TimestampMs::new(cluster.time_ms),
             is_resumed,
             erasures,
+            losses,
             warnings: Vec::new(),
             steps,
             manifest,
@@ -188,6 +191,7 @@ impl Plan {
             saved_topics.map(|topic| self.preview(topic)).buffered(CALLS_MAX).try_collect().await?;
         self.check_retention()?;
         self.warn_about_topics();
+        self.warn_about_losses();
         Ok(())
     }
 
@@ -275,6 +279,21 @@ impl Plan {
     fn topic_list(&self, is_listed: impl Fn(&&PlannedTopic) -> bool) -> Option<String> {
         let names = Vec::from_iter(self.topics.iter().filter(is_listed).map(|it| it.name.clone()));
         if names.is_empty() { None } else { Some(abridged(names)) }
+    }
+
+    fn warn_about_losses(&mut self) {
+        if self.losses.is_empty() {
+            return;
+        }
+        self.warnings
+            .push("a committed transaction with missing events keeps its other events".to_owned());
+        for PlannedTopic { saved, name, .. } in &self.topics {
+            if self.losses.iter().any(|loss| loss.topic == saved.name) {
+                self.warnings.extend(
+                    consequences(saved).into_iter().map(|text| format!("in {name}, {text}")),
+                );
+            }
+        }
     }
 
     fn warn_about_topics(&mut self) {
@@ -457,6 +476,37 @@ impl PlannedTopic {
         }
         step
     }
+}
+
+/// Fails at the first loss, unless the request accepts losses.
+async fn find_losses(
+    repository: &Repository,
+    manifest: &mut Manifest,
+    request: &Request,
+    observer: &dyn Observer,
+) -> Result<Vec<Loss>> {
+    if request.skips_damaged {
+        let damages = repository.verify_contents(manifest, observer).await?;
+        return repository.salvage(manifest, &damages).await;
+    }
+
+    manifest.check_none_missing()?;
+    match repository.verify(manifest).await?.into_iter().next() {
+        Some(damage) => Err(damage.into()),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Compares the name of an unfinished restore with that of the run that would continue it.
+fn check_continuation(begun: &str, planned: &str, scope: &Scope) -> Result<(), RestoreError> {
+    let remedy = scope.how_to_abandon();
+    if begun.split(LOSSES).next() != planned.split(LOSSES).next() {
+        return Err(RestoreError::ErasedMeanwhile { remedy });
+    }
+    if begun.contains(LOSSES) && begun != planned {
+        return Err(RestoreError::DamageChanged { remedy });
+    }
+    Ok(())
 }
 
 /// The newest manifest up to `last` that has the topics of a scope, with only those topics.

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use quipu_client::Admin;
 use quipu_proto::v1;
@@ -10,10 +11,14 @@ use quipu_types::{ClusterId, TimestampMs};
 
 use crate::error::{Error, Observer, Result};
 use crate::repository::time_text;
+use crate::salvage::Loss;
+use crate::vault::Vault;
 
 /// Maximum number of concurrent small calls to the cluster. Concurrent calls are faster, because
 /// the nodes flush their commands together.
 pub(super) const CALLS_MAX: usize = 64;
+/// Precedes the checksum of the losses in the name of a restore. Nodes recognise its semicolon.
+pub(super) const LOSSES: &str = "; without damage ";
 
 #[derive(Debug)]
 pub(super) struct Steps {
@@ -34,6 +39,19 @@ impl Steps {
         if count > 0 {
             self.backup = format!("{} (later erasures: {count})", self.backup);
         }
+        self
+    }
+
+    /// Adds a checksum of the skipped offsets to `self.backup`. A run that would report other losses
+    /// then cannot continue this restore.
+    pub(super) async fn with_losses(mut self, losses: &[Loss], vault: &Vault) -> Self {
+        if losses.is_empty() {
+            return self;
+        }
+        let places = Vec::from_iter(losses.iter().map(|it| (&it.topic, it.partition, &it.offsets)));
+        let json = serde_json::to_vec(&places).expect("the list has no maps");
+        let checksum = vault.hash(&Bytes::from(json)).await;
+        self.backup = format!("{}{LOSSES}{checksum:.16}", self.backup);
         self
     }
 

@@ -128,6 +128,10 @@ pub struct RestoreArgs {
     /// since the backup. Default: 1000000000, or 0 with --as.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
     pub offset_gap: Option<u32>,
+    /// Restore everything that is intact, list the missing offsets, and exit with code 7 if there
+    /// are any. This reads the whole backup first.
+    #[arg(long)]
+    pub skip_damaged: bool,
     /// Restore the topic even if the cluster lacks schemas of the backup.
     #[arg(long, requires = "topic")]
     pub ignore_schemas: bool,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use quipu_backup::Error;
 use quipu_backup::restore::{Plan, PlannedTopic, Request, RestoreError, Scope};
+use quipu_backup::{Error, Loss};
 use quipu_client::Client;
 use quipu_insight::text::{bytes, duration};
 use quipu_types::dead_letters::GROUP;
@@ -15,7 +15,7 @@ use super::{Bar, open, parse_at};
 use crate::args::{Format, Global, RestoreArgs};
 use crate::confirm::confirm;
 use crate::connect;
-use crate::exit::{CONFLICT, Failure, NOT_FOUND, USAGE, code_of};
+use crate::exit::{CONFLICT, Failure, INCOMPLETE, NOT_FOUND, USAGE, code_of};
 use crate::output::{self, counted};
 use crate::start_point::time;
 
@@ -27,7 +27,8 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     let repository = open(&args.source.location, args.source.cluster, &args.source.key).await?;
     let client = connect::client(global).await?;
 
-    let bar = Bar::count("checking the backup");
+    let bar =
+        if args.skip_damaged { Bar::bytes("verifying") } else { Bar::count("checking the backup") };
     let planning = Box::pin(Plan::new(&client, repository, request, &bar));
     let mut plan = bar.during(planning).await.map_err(with_exit_code)?;
     drop(bar);
@@ -47,6 +48,25 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
         Format::Raw => plan.topics.iter().try_for_each(|topic| output::line(&topic.name)),
         Format::Table if args.dry_run => Ok(()),
         Format::Table => print_result(&plan, &summary),
+    }?;
+    check_complete(&plan, args.dry_run)
+}
+
+fn check_complete(plan: &Plan, is_dry_run: bool) -> Result<()> {
+    if plan.losses.is_empty() {
+        return Ok(());
+    }
+    let outcome = if is_dry_run { "would finish" } else { "has finished" };
+    let places = quipu_types::abridged(plan.losses.iter().map(place_of));
+    Err(Failure::with_code(INCOMPLETE, format!("the restore {outcome} without {places}")))
+}
+
+fn place_of(Loss { topic, partition, offsets, .. }: &Loss) -> String {
+    match offsets {
+        Some(range) => {
+            format!("offsets {} to {} of {topic}/{partition}", range.start, range.end.get() - 1)
+        }
+        None => format!("all of {topic}/{partition}"),
     }
 }
 
@@ -68,6 +88,7 @@ fn request(args: &RestoreArgs) -> Result<Request> {
         at: parse_at(args.at.as_deref())?,
         retention: retention.transpose()?,
         offset_gap,
+        skips_damaged: args.skip_damaged,
     })
 }
 
@@ -101,7 +122,9 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
         .filter(|topic| group_names(topic).contains(GROUP))
         .map(|topic| topic.name.clone())
         .collect();
-    if topics.is_empty() || (plan.request.offset_gap == 0 && plan.erasures.is_empty()) {
+    let has_gaps =
+        plan.request.offset_gap > 0 || !plan.erasures.is_empty() || !plan.losses.is_empty();
+    if topics.is_empty() || !has_gaps {
         return;
     }
 
@@ -118,6 +141,7 @@ fn with_exit_code(error: RestoreError) -> anyhow::Error {
         RestoreError::TopicExists(_)
         | RestoreError::Level { .. }
         | RestoreError::GapIsFinal(_)
+        | RestoreError::DamageChanged { .. }
         | RestoreError::ErasedMeanwhile { .. } => CONFLICT,
         RestoreError::OwnTopic(_) | RestoreError::Expired(_) | RestoreError::Schemas(_) => USAGE,
     };
@@ -181,6 +205,9 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         output::note("if clients have used an earlier restore of this backup, raise --offset-gap");
     }
 
+    for loss in &plan.losses {
+        output::note(&format!("missing: {}, because {}", place_of(loss), loss.cause));
+    }
     for warning in &plan.warnings {
         output::note(&format!("warning: {warning}"));
     }
@@ -274,6 +301,7 @@ fn document(plan: &Plan, dry_run: bool) -> Value {
         "target_cluster_id": plan.target,
         "bytes": plan.bytes(),
         "topics": Vec::from_iter(topics),
+        "missing": plan.losses,
         "warnings": plan.warnings,
         "offset_gap": plan.request.offset_gap,
         "resumed": plan.is_resumed,

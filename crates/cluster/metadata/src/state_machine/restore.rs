@@ -76,7 +76,7 @@ pub(super) fn change(
 /// Whether the whole cluster is being restored from this backup.
 fn has_begun(image: &Image, backup: &str) -> bool {
     let mut marks = image.topics.values().filter_map(|topic| topic.restoring.as_ref());
-    marks.any(|mark| mark.is_whole_cluster && mark.backup == backup)
+    marks.any(|mark| mark.is_whole_cluster && mark.admits(backup))
 }
 
 fn check_no_topics(image: &Image) -> Result<(), RestoreRefusal> {
@@ -120,8 +120,14 @@ fn place_topic(
     }
 
     if let Some(known) = image.topic(&topic.name) {
-        if known.restoring == topic.restoring {
-            return altered_topic(known, set, &[]);
+        if let Some(earlier) = &known.restoring
+            && earlier.admits(&mark.backup)
+            && earlier.source == mark.source
+            && earlier.is_whole_cluster == mark.is_whole_cluster
+        {
+            let mut continued = altered_topic(known, set, &[])?;
+            continued.restoring = Some(Arc::clone(mark));
+            return Ok(continued);
         }
         if let Some(refusal) = other_restore(known) {
             return Err(refusal.into());

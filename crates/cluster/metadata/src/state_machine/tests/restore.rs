@@ -85,6 +85,20 @@ fn a_marked_topic_belongs_to_its_restore_until_that_finishes() {
 }
 
 #[test]
+fn a_restore_that_skips_damage_continues_a_plain_one_and_no_other_continues_it() {
+    for is_whole_cluster in [true, false] {
+        let (source, mut state) = (with_fees(1, None), formed(1));
+        for name in ["a", "a; damage 1", "a; damage 1"] {
+            run(&mut state, fees_of(&source, name, is_whole_cluster)).expect("restore");
+        }
+        for name in ["a", "a; damage 2", "b; damage 1"] {
+            let other = fees_of(&source, name, is_whole_cluster);
+            assert_eq!(refusal(&mut state, other), ErrorCode::RestoreConflict);
+        }
+    }
+}
+
+#[test]
 fn settings_return_in_parts_and_leave_the_entries_of_the_new_cluster() {
     let (mut source, mut state) = (with_fees(3, None), formed(1));
     let [ann, bob] = ["ann", "bob"].map(|it| Principal::user(it).expect("valid"));
