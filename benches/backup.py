@@ -2,7 +2,7 @@
 """Measures backup and restore on three nodes with default settings, with a directory as the target.
 
     cargo xtask setup --release && cargo build --release
-    QUIPU_BIN=… python3 benches/backup.py [pause] [speed]
+    QUIPU_BIN=… python3 benches/backup.py [pause] [speed] [small]
 
 A backup is compared with a flushed copy of its files, and a restore with three such copies, one for
 each replica. All sources were written just before. TMPDIR needs eight times the largest size.
@@ -25,6 +25,7 @@ from node import QUIPU, until
 from queues import cluster_of, report
 
 MIB = 1 << 20
+SMALL_PARTITIONS = 1500
 
 
 def cluster_with(args) -> Cluster:
@@ -84,7 +85,8 @@ def speed(args, mib: int) -> None:
             start_load(cluster, rate=0, records=mib * 1024).kill()
             created = measure(cluster, "create", saved)
         with cluster_with(args) as cluster:
-            restored = measure(cluster, "restore", saved, "--yes")
+            # The count below would include an offset gap.
+            restored = measure(cluster, "restore", saved, "--yes", "--offset-gap=0")
             assert count(cluster) >= mib * 1024
         size = json.loads(created[2])["bytes"] / MIB
         for name, (seconds, memory, _), copies in [("backup", created, 1), ("restore", restored, len(NODES))]:
@@ -93,17 +95,37 @@ def speed(args, mib: int) -> None:
             print(f"{name} of {size:,.0f} MiB: {rates}, peak memory {memory:.0f} MiB", flush=True)
 
 
+def small(args, topics: int) -> None:
+    """Restores 1,500 partitions with 20 small events each."""
+    names = [f"small-{it}" for it in range(topics)]
+    partitions = SMALL_PARTITIONS // topics
+    with tempfile.TemporaryDirectory() as directory:
+        saved = Path(directory) / "saved"
+        with cluster_with(args) as cluster:
+            for name in names:
+                cluster.create_topic(name, partitions)
+                for index in range(partitions):
+                    cluster.quipu("pub", name, f"--partition={index}", stdin="event\n" * 20)
+            created, _, _ = measure(cluster, "create", saved)
+        with cluster_with(args) as cluster:
+            restored, memory, _ = measure(cluster, "restore", saved, "--yes")
+            assert len(cluster.events(names[-1])) == 20 * partitions
+    times = f"backup {created:.1f} s, restore {restored:.1f} s (aim 15 s), peak memory {memory:.0f} MiB"
+    print(f"{topics * partitions:,} small partitions in {topics:,} topics: {times}", flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", default=["pause", "speed"])
+    parser.add_argument("parts", nargs="*", default=["pause", "speed", "small"])
     parser.add_argument("--partitions", type=int, nargs="+", default=[12, 10_000])
     parser.add_argument("--mib", type=int, nargs="+", default=[800, 2000], help="the sizes of the data")
+    parser.add_argument("--topics", type=int, nargs="+", default=[3, 500], help="the topics of the small partitions")
     parser.add_argument("--rounds", type=int, default=7, help="backups for each pause")
     parser.add_argument("--set", action="append", default=[], help="a setting, such as limits.catch-up-rate=1GiB")
     args = parser.parse_args()
-    parts = {"pause": (pause, args.partitions), "speed": (speed, args.mib)}
+    parts = {"pause": (pause, args.partitions), "speed": (speed, args.mib), "small": (small, args.topics)}
     if not set(args.parts) <= set(parts):
-        parser.error("the parts are pause and speed")
+        parser.error("the parts are pause, speed and small")
     for run, sizes in map(parts.get, args.parts):
         for size in sizes:
             run(args, size)

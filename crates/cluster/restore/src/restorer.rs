@@ -420,14 +420,18 @@ impl Restorer {
         let gap_start = end.max(state.progress().high_watermark());
         state.skip_offsets(offset_gap);
         let gap_end = state.progress().high_watermark();
-        if let Some(gap) = empty_batch(gap_start, gap_end, leader_epoch, self.node.cluster_time()) {
-            // If batches are missing, this has no effect, and the adoption fails.
-            shard.import(partition, target.move_id, log_start, gap, deadline).await?;
+        // The gap is queued before the adoption, so both can share a flush. If batches are missing,
+        // it has no effect, and the adoption fails.
+        let gap_import = empty_batch(gap_start, gap_end, leader_epoch, self.node.cluster_time())
+            .map(|gap| shard.import(partition, target.move_id, log_start, gap, deadline));
+        let adopt = target.adopt_command(leader_epoch, state.encode());
+        let adoption = shard.control_as_leader(adopt, deadline).await;
+        if let Some(import) = gap_import {
+            import.await?;
         }
 
-        let adopt = target.adopt_command(leader_epoch, state.encode());
         let bounds = state.progress();
-        let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
+        let Outcome::Opened { .. } = adoption? else {
             let start = bounds.log_start();
             let expected = bounds.high_watermark();
             let why = format!(

@@ -16,7 +16,7 @@ use crate::vault::Vault;
 
 /// Maximum number of concurrent small calls to the cluster. Concurrent calls are faster, because
 /// the nodes flush their commands together.
-pub(super) const CALLS_MAX: usize = 64;
+pub(super) const CALLS_MAX: usize = 128;
 /// Precedes the checksum of the losses in the name of a restore. Nodes recognise its semicolon.
 pub(super) const LOSSES: &str = "; without damage ";
 
