@@ -46,9 +46,9 @@ pub enum Error {
     )]
     DamagedManifest { url: String, why: String },
     #[error(
-        "{url} is damaged: {why}; without it, this backup would bring back erased events; choose \
-         a backup from after that erasure, or delete what is left of the file and run `quipu \
-         backup create` in its cluster, which writes it again"
+        "{url} is damaged: {why}; without it, this backup would bring back erased events; delete \
+         what is left of the file and run `quipu backup create` in its cluster, which writes it \
+         again; or restore with --skip-damaged, and repeat that erasure"
     )]
     DamagedErasure { url: String, why: String },
     #[error(

@@ -150,19 +150,32 @@ impl Repository {
 
     /// The saved erasures whose records may still be in the objects of a backup.
     pub async fn later_erasures(&self, manifest: &Manifest) -> Result<Arc<[Erasure]>> {
+        Ok(self.read_erasures(manifest, false).await?.0)
+    }
+
+    /// Like [`Self::later_erasures`]. Also returns the URLs of the files that it has skipped.
+    pub(crate) async fn read_erasures(
+        &self,
+        manifest: &Manifest,
+        skips_damaged: bool,
+    ) -> Result<(Arc<[Erasure]>, Vec<String>)> {
         let mut erasures = Vec::new();
+        let mut skipped = Vec::new();
         for name in self.later_erasure_names(manifest).await? {
-            let url = self.url(Folder::Erasures, &name);
-            let file = match self.read_document(Folder::Erasures, &name).await {
-                Err(error) if error.is_not_found() => {
-                    return Err(Error::DamagedErasure { url, why: MISSING.to_owned() });
-                }
-                result => result?,
-            };
-            let erasure = parse_erasure(&file).map_err(|why| Error::DamagedErasure { url, why })?;
-            erasures.push(with_earlier_topics(erasure, manifest));
+            match self.read_erasure(&name).await {
+                Err(Error::DamagedErasure { url, .. }) if skips_damaged => skipped.push(url),
+                result => erasures.push(with_earlier_topics(result?, manifest)),
+            }
         }
-        Ok(erasures.into())
+        Ok((erasures.into(), skipped))
+    }
+
+    async fn read_erasure(&self, name: &str) -> Result<Erasure> {
+        let erasure = match self.read_document(Folder::Erasures, name).await {
+            Err(error) if error.is_not_found() => Err(MISSING.to_owned()),
+            result => parse_erasure(&result?),
+        };
+        erasure.map_err(|why| Error::DamagedErasure { url: self.url(Folder::Erasures, name), why })
     }
 
     /// Reads a manifest or a progress file.

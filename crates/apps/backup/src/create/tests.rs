@@ -263,6 +263,8 @@ async fn a_lost_erasure_is_detected_and_the_next_backup_saves_it_again() {
     repository.delete(Folder::Erasures, "1-0").await.unwrap();
     let result = repository.later_erasures(&older).await;
     assert!(matches!(result, Err(Error::DamagedErasure { .. })), "{result:?}");
+    let (_, skipped) = repository.read_erasures(&older, true).await.unwrap();
+    assert_eq!(skipped, [repository.url(Folder::Erasures, "1-0")]);
     assert!(repository.later_erasures(&bench.newest().await).await.unwrap().is_empty());
 
     bench.create().await;

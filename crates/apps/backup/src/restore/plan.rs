@@ -76,6 +76,8 @@ pub struct Plan {
     pub is_resumed: bool,
     /// The erasures that are applied to the batches.
     pub erasures: Arc<[Erasure]>,
+    /// The URLs of the saved erasures that are damaged or missing, and are not applied.
+    pub lost_erasures: Vec<String>,
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
     pub request: Request,
@@ -137,7 +139,8 @@ impl Plan {
 
         repository.end_transactions(&mut manifest)?;
         let losses = find_losses(&repository, &mut manifest, &request, observer).await?;
-        let erasures = repository.later_erasures(&manifest).await?;
+        let (erasures, lost_erasures) =
+            repository.read_erasures(&manifest, request.skips_damaged).await?;
         let applied_count = erasures
             .iter()
             .filter(|erasure| {
@@ -159,6 +162,7 @@ impl Plan {
             now: TimestampMs::new(cluster.time_ms),
             is_resumed,
             erasures,
+            lost_erasures,
             losses,
             warnings: Vec::new(),
             steps,
@@ -167,6 +171,12 @@ impl Plan {
             repository,
         };
 
+        for url in &plan.lost_erasures {
+            plan.warnings.push(format!(
+                "{url} is damaged or missing, so this brings back erased events; repeat that \
+                 erasure after the restore"
+            ));
+        }
         plan.warn_about_missing_backup().await?;
         plan.plan_topics().await?;
         plan.plan_scope(client, &backups, observer).await?;

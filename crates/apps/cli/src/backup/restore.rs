@@ -53,11 +53,14 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
 }
 
 fn check_complete(plan: &Plan, is_dry_run: bool) -> Result<()> {
-    if plan.losses.is_empty() {
+    if plan.losses.is_empty() && plan.lost_erasures.is_empty() {
         return Ok(());
     }
     let outcome = if is_dry_run { "would finish" } else { "has finished" };
-    let places = quipu_types::abridged(plan.losses.iter().map(place_of));
+    let mut places =
+        Vec::from_iter(plan.lost_erasures.iter().map(|url| format!("the erasure {url}")));
+    places.extend(plan.losses.iter().map(place_of));
+    let places = quipu_types::abridged(places);
     Err(Failure::with_code(INCOMPLETE, format!("the restore {outcome} without {places}")))
 }
 
