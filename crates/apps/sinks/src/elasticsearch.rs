@@ -5,6 +5,7 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use parking_lot::Mutex;
+use quipu_client::framework::Held;
 use quipu_client::{Consumer, Error, Message, Record, RecordHeader, Result};
 use quipu_insight::decode::{Form, Resolved};
 use quipu_insight::document::{Envelope, time};
@@ -194,7 +195,7 @@ impl Elasticsearch {
                 // The next owner may have indexed later events of the same keys.
                 actions.retain(|it| !it.event.handle.is_leaving());
             }
-            let mut actions = without_removed(source, actions).await?;
+            drop_erased(source, &mut actions).await?;
             if actions.is_empty() {
                 continue;
             }
@@ -332,12 +333,9 @@ fn key_id(key: &[u8]) -> String {
     format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, key)))
 }
 
-async fn without_removed<'r>(source: &Source, actions: Vec<Action<'r>>) -> Result<Vec<Action<'r>>> {
-    let mut kept = Vec::new();
-    for action in actions {
-        if !source.skip_removed(&action.event.topic, &action.event.handle).await? {
-            kept.push(action);
-        }
-    }
-    Ok(kept)
+async fn drop_erased(source: &Source, actions: &mut Vec<Action<'_>>) -> Result<()> {
+    let held: Vec<_> = actions.iter().map(|action| Held::from(action.event)).collect();
+    let mut are_erased = source.skip_erased(&held).await?.into_iter();
+    actions.retain(|_| are_erased.next() != Some(true));
+    Ok(())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::framework::Handle;
+use quipu_client::framework::{Handle, Held};
 use quipu_client::{Consumer, Message, Result, TopicPartition};
 use quipu_insight::document::Document;
 use quipu_objects::Objects;
@@ -52,9 +52,17 @@ struct Blocked {
 /// The content of a file that is not written yet.
 struct PendingFile {
     lines: Vec<u8>,
-    handles: Vec<Arc<Handle>>,
+    /// One for each line.
+    records: Vec<PendingRecord>,
+    key_bytes: usize,
     last_offset: u64,
     due: Instant,
+}
+
+struct PendingRecord {
+    /// A copy, so that the response of the fetch is not kept in memory.
+    key: Option<Vec<u8>>,
+    handle: Arc<Handle>,
 }
 
 impl Files {
@@ -86,7 +94,7 @@ impl Files {
                 let is_average_or_larger = file.memory_bytes() * file_count >= total_bytes;
                 file.due <= now
                     || (is_memory_full && is_average_or_larger)
-                    || file.handles.first().is_some_and(|handle| handle.is_leaving())
+                    || file.records.first().is_some_and(|it| it.handle.is_leaving())
             };
             self.write(source, consumer, is_due).await?;
             if self.blocked_files().next().is_none() {
@@ -134,14 +142,17 @@ impl Files {
         });
         let mut pending = open_file.unwrap_or_else(|| PendingFile {
             lines: Vec::new(),
-            handles: Vec::new(),
+            records: Vec::new(),
+            key_bytes: 0,
             last_offset: message.offset,
             due: Instant::now() + self.roll_time,
         });
 
         pending.lines.append(&mut line);
         pending.last_offset = message.offset;
-        pending.handles.push(message.handle);
+        let key = message.key.as_deref().map(<[u8]>::to_vec);
+        pending.key_bytes += key.as_ref().map_or(0, Vec::len);
+        pending.records.push(PendingRecord { key, handle: message.handle });
         partition.pending.push_back(pending);
         Ok(())
     }
@@ -187,7 +198,7 @@ impl Partition {
             // If the partition is moving to another member, drop its unwritten files. Their records
             // are unacknowledged, so the next owner reads them again.
             self.pending
-                .retain(|file| file.handles.last().is_some_and(|handle| !handle.is_leaving()));
+                .retain(|file| file.records.last().is_some_and(|it| !it.handle.is_leaving()));
             if !self.pending.is_empty() && Instant::now() < retry_at {
                 return Ok(());
             }
@@ -199,7 +210,7 @@ impl Partition {
             let mut lines = Bytes::from(file.lines);
             let mut pause = PAUSE_MIN;
             loop {
-                drop_removed(source, topic, &mut lines, &mut file.handles).await?;
+                drop_erased(source, topic, &mut lines, &mut file.records).await?;
                 let Err(error) = self.folder.append(lines.clone()).await else { break };
                 if matches!(error, AppendError::Diverged { .. } | AppendError::Damaged(_)) {
                     source.record_failure(error, PAUSE_MAX);
@@ -212,9 +223,9 @@ impl Partition {
                 source.back_off(&mut pause, error).await?;
             }
 
-            source.record_delivery(file.handles.len());
-            for handle in &file.handles {
-                handle.ack_later();
+            source.record_delivery(file.records.len());
+            for record in &file.records {
+                record.handle.ack_later();
             }
         }
         self.blocked = None;
@@ -222,27 +233,28 @@ impl Partition {
     }
 }
 
-/// Drops the records that were erased or trimmed. Each has one line and one handle.
-async fn drop_removed(
+/// Drops the records that were erased, and their lines.
+async fn drop_erased(
     source: &Source,
     topic: &str,
     lines: &mut Bytes,
-    handles: &mut Vec<Arc<Handle>>,
+    records: &mut Vec<PendingRecord>,
 ) -> Result<()> {
-    let mut are_removed = Vec::new();
-    for handle in &*handles {
-        are_removed.push(source.skip_removed(topic, handle).await?);
-    }
-    if !are_removed.contains(&true) {
+    let held: Vec<_> = records
+        .iter()
+        .map(|it| Held { topic, key: it.key.as_deref(), handle: &it.handle })
+        .collect();
+    let are_erased = source.skip_erased(&held).await?;
+    if !are_erased.contains(&true) {
         return Ok(());
     }
 
     let mut kept_lines = Vec::new();
-    let records = lines.split_inclusive(|byte| *byte == b'\n').zip(std::mem::take(handles));
-    for ((line, handle), is_removed) in records.zip(are_removed) {
-        if !is_removed {
+    let pairs = lines.split_inclusive(|byte| *byte == b'\n').zip(std::mem::take(records));
+    for ((line, record), is_erased) in pairs.zip(are_erased) {
+        if !is_erased {
             kept_lines.extend_from_slice(line);
-            handles.push(handle);
+            records.push(record);
         }
     }
     *lines = kept_lines.into();
@@ -251,6 +263,6 @@ async fn drop_removed(
 
 impl PendingFile {
     fn memory_bytes(&self) -> usize {
-        self.lines.len() + self.handles.len() * HANDLE_BYTES
+        self.lines.len() + self.key_bytes + self.records.len() * HANDLE_BYTES
     }
 }

@@ -3,7 +3,7 @@
 //! - Must not know: the internals of a cluster. Each sink is an ordinary consumer group.
 //! - Invariants: an event is acknowledged only after the target has accepted it, its dead letter is
 //!   stored, or it is counted as skipped; a target that is busy or down causes no dead letter; an
-//!   event is sent only if a recent fetch has returned it; files contain each record once.
+//!   event in memory is dropped only for an erasure; files contain each record once.
 //! - Start reading at [`Sinks`].
 
 mod attempts;

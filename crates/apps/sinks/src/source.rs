@@ -7,7 +7,7 @@ use aws_lc_rs::digest;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use metrics::{Counter, counter, describe_counter};
 use parking_lot::Mutex;
-use quipu_client::framework::{Handle, Removals, SkipReason, aliases_of, skipped, with_jitter};
+use quipu_client::framework::{ErasureCheck, Held, SkipReason, aliases_of, skipped, with_jitter};
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Error, Message, Record,
     Result, Start,
@@ -57,7 +57,7 @@ pub(crate) struct Source {
     pub(crate) stop: CancellationToken,
     pub(crate) group: String,
     letters: DeadLetterWriter,
-    removals: Removals,
+    erasures: ErasureCheck,
     failing_until: Mutex<Option<Instant>>,
     consumer_state: Mutex<Option<watch::Receiver<ConsumerState>>>,
     warning: Mutex<Option<Warning>>,
@@ -94,7 +94,7 @@ impl Source {
             decoder: Decoder::new(client),
             stop,
             letters: DeadLetterWriter::new(client)?,
-            removals: Removals::new(client),
+            erasures: ErasureCheck::new(client),
             failing_until: Mutex::default(),
             consumer_state: Mutex::default(),
             warning: Mutex::default(),
@@ -163,10 +163,10 @@ impl Source {
         skipped(self.client.service(), &event.topic, reason, 1);
     }
 
-    /// Acknowledges an event that was erased or trimmed after its fetch, and returns whether it was.
-    /// Call it before each attempt.
-    pub(crate) async fn skip_removed(&self, topic: &str, handle: &Handle) -> Result<bool> {
-        self.removals.skip(topic, handle, Removals::RECENT).await
+    /// Acknowledges the events that were erased after their fetch, and returns for each event
+    /// whether it was. Call it before each attempt.
+    pub(crate) async fn skip_erased(&self, events: &[Held<'_>]) -> Result<Vec<bool>> {
+        self.erasures.skip(events, ErasureCheck::RECENT).await
     }
 
     pub(crate) fn is_failing(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quipu_client::framework::SkipReason;
+use quipu_client::framework::{Held, SkipReason};
 use quipu_client::{
     Client, Consumer, Error, ErrorCode, Message, NewRecord, Producer, Record, Result, Security,
     TokenSource, framework, partition_for_key,
@@ -97,7 +97,7 @@ impl Copier {
             }
 
             while !pending.is_empty() {
-                drop_removed(source, &mut pending).await?;
+                drop_erased(source, &mut pending).await?;
                 let Err(error) = self.copy(source, &mut pending).await else { break };
                 let why = format!("cannot copy to {}: {error}", self.target);
                 source.back_off(&mut pause, why).await?;
@@ -146,7 +146,7 @@ impl Copier {
         self.partitions = self.producer.prepare(&self.target).await?;
         self.target_place = place_of(&self.client, &self.target).await?;
         // This follows the calls above, which wait while the target is down.
-        drop_removed(source, pending).await?;
+        drop_erased(source, pending).await?;
 
         let mut deliveries = Vec::new();
         for event in &*pending {
@@ -204,15 +204,10 @@ async fn place_of(client: &Client, name: &str) -> Result<String> {
     Ok(format!("{}/{}", client.cluster_id().unwrap_or_default(), topic.name))
 }
 
-async fn drop_removed(source: &Source, pending: &mut VecDeque<Message>) -> Result<()> {
-    let mut index = 0;
-    while let Some(event) = pending.get(index) {
-        if source.skip_removed(&event.topic, &event.handle).await? {
-            pending.remove(index);
-        } else {
-            index += 1;
-        }
-    }
+async fn drop_erased(source: &Source, pending: &mut VecDeque<Message>) -> Result<()> {
+    let held: Vec<_> = pending.iter().map(Held::from).collect();
+    let mut are_erased = source.skip_erased(&held).await?.into_iter();
+    pending.retain(|_| are_erased.next() != Some(true));
     Ok(())
 }
 

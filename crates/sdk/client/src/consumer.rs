@@ -29,6 +29,7 @@ use crate::{Error, Result, clock};
 
 mod builder;
 mod config;
+mod erased;
 mod events;
 mod lease;
 mod member;
@@ -42,6 +43,7 @@ mod tracker;
 pub use builder::ConsumerBuilder;
 use config::Config;
 pub use config::{Assignor, QueueSubscription, StartAt};
+pub use erased::{ErasureCheck, Held};
 pub use events::{ConsumerEvent, ConsumerState, Rebalance};
 use member::Command;
 pub use message::{Batch, Handle, Message};

@@ -108,6 +108,8 @@ pub enum SkipReason {
     Loop,
     /// The settings of a sink omit the events.
     Filtered,
+    /// The events were erased after their fetch.
+    Erased,
 }
 
 impl SkipReason {
@@ -121,6 +123,7 @@ impl SkipReason {
             Self::UnknownType => "unknown-type",
             Self::Loop => "loop",
             Self::Filtered => "filtered",
+            Self::Erased => "erased",
         }
     }
 }
@@ -240,6 +243,7 @@ pub fn describe() {
          were read; reset: the reader's policy was to continue at the end; redriven: sent again \
          for another group; dead-letter: a dead letter that only a pattern matched; undecodable: \
          no reader can decode them; unknown-type: the service has no handler for their type; \
-         loop: a sink would copy them back; filtered: the settings of a sink omit them."
+         loop: a sink would copy them back; filtered: the settings of a sink omit them; \
+         erased: erased after they were read."
     );
 }

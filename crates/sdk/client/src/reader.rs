@@ -29,7 +29,6 @@ pub(crate) mod cursor;
 pub(crate) mod fetcher;
 pub(crate) mod output;
 pub(crate) mod plan;
-pub(crate) mod removals;
 
 use bounds::{Bounds, RequestedRange, Search};
 use cursor::{Cursor, Turns, Undecodable};

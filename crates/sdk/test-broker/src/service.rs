@@ -47,6 +47,10 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Log/Produce" => call.streaming(produce::serve),
         "Log/Fetch" => call.streaming(fetch::serve),
         "Log/ListOffsets" => call.unary(|state, request| Ok(fetch::list_offsets(state, request))),
+        "Erase/ListErased" => call.unary(|_, request: v1::ListErasedRequest| {
+            let are_erased = vec![false; request.records.len()];
+            Ok(v1::ListErasedResponse { are_erased, ..Default::default() })
+        }),
         "Groups/Join" => call.streaming(join::serve),
         "Groups/CommitOffsets" => call.unary(offsets::commit),
         "Groups/FetchOffsets" => call.unary(|state, request| offsets::fetch(state, request)),

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use axum::http::{StatusCode, Uri};
-use quipu_client::framework::{Removals, Task, spawn_owned};
+use quipu_client::framework::{ErasureCheck, Task, spawn_owned};
 use quipu_client::{Client, NewErasure, NewRecord, NewTopic, Start};
 use quipu_testkit::{Cluster, ClusterOptions, read_all, signal, until};
-use quipu_worker::{Attempt, DeadLetterWriter, Failure, Nack, Worker};
+use quipu_worker::{Attempt, Nack, Worker};
 use serde_json::{Value, json};
 use tokio::process::Child;
 use tokio::sync::watch;
@@ -164,7 +164,7 @@ impl Scene {
         }
     }
 
-    /// Trims the event 0 of the topic `a`, and erases the event 2.
+    /// Removes the event 0 of the topic `a` as retention would, and erases the event 2.
     async fn remove_events(&self) -> Result<()> {
         let admin = self.client.admin();
         admin.delete_records("a", 0, Some(1)).await?;
@@ -176,8 +176,8 @@ impl Scene {
             Box::pin(admin.erasure(id)).await?.completed_ms.context("it is not complete")
         })
         .await?;
-        // A fetch from before the erasure is trusted for this long.
-        tokio::time::sleep(Removals::RECENT).await;
+        // A mark from before the erasure is trusted for this long.
+        tokio::time::sleep(ErasureCheck::RECENT).await;
         Ok(())
     }
 }
@@ -188,7 +188,7 @@ fn copier(from: &str, to: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for an erasure, and for the retries after it"]
-async fn no_sink_delivers_an_event_that_was_erased_or_trimmed_while_it_was_held() -> Result<()> {
+async fn a_sink_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<()> {
     let kinds = ["webhook", "elasticsearch", "file", "topic"];
     let scene = Scene::new(Target { is_busy: true, ..Target::default() }).await?;
     let admin = scene.client.admin();
@@ -210,27 +210,34 @@ async fn no_sink_delivers_an_event_that_was_erased_or_trimmed_while_it_was_held(
     scene.target.send_modify(|target| target.is_busy = false);
 
     for kind in kinds {
-        assert_eq!(scene.delivered(kind).await?, [1], "{kind}");
+        let mut delivered = scene.delivered(kind).await?;
+        delivered.sort_unstable();
+        assert_eq!(delivered, [0, 1], "{kind}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_erased_or_trimmed_event_is_not_retried_and_gets_no_dead_letter() -> Result<()> {
+async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<()> {
     let scene = Scene::new(Target::default()).await?;
     scene.publish("a", 0..3).await?;
-    let held = read_all(&scene.client, "a").await?;
+    let (give_up, gives_up) = watch::channel(false);
     let (last_offset, mut seen) = watch::channel(0);
     let handler = move |event: Attempt| {
         last_offset.send_modify(|last| *last = event.offset.max(*last));
-        let deferral = Nack::defer(Duration::from_millis(100), "the database is down");
-        std::future::ready(if event.offset == 1 { Ok(()) } else { Err(deferral) })
+        let nack = if *gives_up.borrow() && event.offset < 2 {
+            Nack::dead_letter("the database rejects it")
+        } else {
+            Nack::defer(Duration::from_millis(100), "the database is down")
+        };
+        std::future::ready(Err::<(), _>(nack))
     };
     let builder = scene.client.subscribe(["a"]).group("sink.worker").start_at(Start::Earliest);
 
     let removing = async {
         tokio::time::timeout(WAIT, seen.wait_for(|last| *last == 2)).await??;
         scene.remove_events().await?;
+        give_up.send_replace(true);
         scene.catch_up("worker").await
     };
     let working = Worker::new(builder).run_until(handler, std::future::pending::<()>());
@@ -239,11 +246,7 @@ async fn an_erased_or_trimmed_event_is_not_retried_and_gets_no_dead_letter() -> 
         result = Box::pin(removing) => result?,
     }
 
-    let writer = DeadLetterWriter::new(&scene.client)?;
-    for event in &held {
-        writer.store(event, None, 1, &Failure::new("failed", "no"), "{topic}.dlq").await?;
-    }
-    assert_eq!(scene.numbers("a.dlq").await?, [1]);
+    assert_eq!(scene.numbers("a.dlq").await?, [0, 1]);
     Ok(())
 }
 

@@ -59,6 +59,14 @@ fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
         guarded(&["publish:fees"], requests::produce(&[id])),
         guarded(&["subscribe:fees"], requests::fetch(id, 0)),
         guarded(&["subscribe:fees"], requests::search(id, TOPIC)),
+        guarded(
+            &["subscribe:fees"],
+            v1::ListErasedRequest {
+                topic: TOPIC.into(),
+                topic_id: id.clone(),
+                records: Vec::new(),
+            },
+        ),
         guarded(&["describe:fees"], v1::ListOffsetsRequest { queries, timeout_ms: 0 }),
         guarded(&["publish:fees"], v1::InitProducerRequest {}),
         guarded(&["join:billing", "subscribe:fees"], requests::commit(GROUP, id, 0)),

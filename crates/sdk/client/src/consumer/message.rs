@@ -124,8 +124,8 @@ impl Deref for Message {
 #[derive(Debug)]
 pub struct Handle {
     pub(super) table: Arc<Table>,
-    pub(crate) id: PartitionId,
-    pub(crate) offset: u64,
+    pub(super) id: PartitionId,
+    pub(super) offset: u64,
     pub(super) fetched_at: Instant,
     pub(super) loss_reason: LossReason,
     pub(super) metrics: Consuming,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_client::framework::SkipReason;
 use quipu_client::queue::Locked;
 use quipu_client::{Client, Error, NewTopic, Producer, Record, Result, TopicPartition, framework};
 use quipu_types::dead_letters::{GROUP, topic_settings};
@@ -129,11 +128,8 @@ impl DeadLetterWriter {
     /// the topic as in [`crate::Worker::dead_letters`], which is created if it does not exist. A
     /// redrive is addressed to the group or queue `reader`, or else to all.
     ///
-    /// An event that has been erased or trimmed gets no dead letter.
-    ///
     /// # Errors
-    /// The same errors as reading and publishing. [`Error::retry`] reports whether a retry may
-    /// succeed.
+    /// The same errors as publishing. [`Error::retry`] reports whether a retry may succeed.
     pub async fn store(
         &self,
         event: &Record,
@@ -170,14 +166,6 @@ impl DeadLetterWriter {
         if !self.prepared_topics.lock().contains(topic) {
             self.prepare(topic).await?;
             self.prepared_topics.lock().insert(topic.to_owned());
-        }
-
-        // The dead letter would bring erased data back into the cluster.
-        if framework::is_removed(&self.client, event).await? {
-            let Record { topic, partition, offset, .. } = event;
-            tracing::warn!(%topic, partition, offset, "storing no dead letter, because the event was removed from its topic");
-            framework::skipped(details.service, topic, SkipReason::Removed, 1);
-            return Ok(());
         }
 
         let complete_letter = letter::write(event, details, topic);

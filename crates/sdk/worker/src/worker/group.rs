@@ -107,7 +107,7 @@ where
         loop {
             let is_alone = handle.is_suspect();
             let Some(turn) = self.wait_for_turn(&handle, is_alone).await else { return Ok(()) };
-            let skipping = self.recheck.skip(&event.topic, &handle, is_retry);
+            let skipping = self.recheck.skip(&event, &handle, is_retry);
             if skipping.await.map_err(RunError::Consumer)? {
                 return Ok(());
             }

@@ -6,6 +6,7 @@ use quipu_access::{AccessError, Action};
 use quipu_erasure::{ErasureDescription, ErasureError, StartErasure, select};
 use quipu_metadata::Image;
 use quipu_runtime::Deadline;
+use quipu_types::TopicId;
 use quipu_types::erasure::Erasure;
 
 use super::Caller;
@@ -110,6 +111,25 @@ impl Caller {
             descriptions.push(ErasureDescription { erasure, awaited_nodes });
         }
         Ok(descriptions)
+    }
+
+    /// The erasures of a topic that this node knows, oldest first. Needs `subscribe`. The topic may
+    /// have been deleted. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ErasureError::Access`].
+    pub async fn erasures_of(
+        &self,
+        name: &str,
+        id: TopicId,
+    ) -> Result<Vec<Arc<Erasure>>, ErasureError> {
+        let rights = self.rights_for(|rights| rights.allows(Action::Subscribe, name)).await?;
+        rights.check(Action::Subscribe, name)?;
+
+        let has_topic =
+            |erasure: &Erasure| erasure.topics.get(&id).is_some_and(|it| it.name.as_str() == name);
+        let image = self.broker().image();
+        Ok(image.erasures.all().filter(|erasure| has_topic(erasure)).cloned().collect())
     }
 
     async fn confirmed_image(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {

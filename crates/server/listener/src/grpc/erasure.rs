@@ -1,16 +1,21 @@
 //! The service `Erase`.
 
+use quipu_broker::topics::YieldBudget;
 use quipu_erasure::{ErasureDescription, NOT_COVERED, StartErasure};
 use quipu_proto::v1;
-use quipu_types::TimestampMs;
 use quipu_types::erasure::Erasure;
+use quipu_types::{PartitionId, TimestampMs};
 
 use super::call::{Call, Handled};
 use super::methods::Methods;
 use super::refusal::Refusal;
+use super::validate;
+
+/// The bytes of a key whose hashing counts as one unit of work.
+const HASH_BLOCK_BYTES: usize = 64;
 
 pub(super) fn register(methods: &mut Methods) {
-    methods.unary(start).unary(describe);
+    methods.unary(start).unary(describe).unary(list_erased);
 }
 
 async fn start(call: Call, request: v1::StartErasureRequest) -> Handled<v1::StartErasureResponse> {
@@ -39,6 +44,36 @@ async fn describe(
         erasures.push(description);
     }
     Ok(v1::DescribeErasuresResponse { erasures, error: None })
+}
+
+async fn list_erased(
+    call: Call,
+    request: v1::ListErasedRequest,
+) -> Handled<v1::ListErasedResponse> {
+    let v1::ListErasedRequest { topic, topic_id, records } = request;
+    let id = validate::topic_id(&topic_id, || "topic_id".to_owned())?;
+    validate::count(records.len(), "records")?;
+    let erasures = call.caller.erasures_of(&topic, id).await?;
+
+    let mut yield_budget = YieldBudget::default();
+    let mut ends: Vec<u64> = Vec::new();
+    let mut are_erased = vec![false; records.len()];
+    for erasure in &erasures {
+        let own_ends = &erasure.topics[&id].ends;
+        ends.resize(ends.len().max(own_ends.len()), 0);
+        for (end, own_end) in ends.iter_mut().zip(own_ends) {
+            *end = own_end.get().max(*end);
+        }
+
+        for (record, is_erased) in records.iter().zip(&mut are_erased) {
+            yield_budget.consume(1 + record.key.len() / HASH_BLOCK_BYTES).await;
+            let end = erasure.end(PartitionId::new(id, validate::partition(record.partition)));
+            *is_erased |= record.offset < end.get() && erasure.keys.matches(&record.key);
+        }
+    }
+
+    let completed_id = erasures.last().filter(|it| it.is_complete()).map(|it| it.id);
+    Ok(v1::ListErasedResponse { completed_id, ends, are_erased, error: None })
 }
 
 fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
