@@ -19,7 +19,10 @@ pub(crate) const EVENT_PAUSE_MAX: Duration = Duration::from_secs(300);
 const ATTEMPTS_MAX: u32 = 8;
 const RELEASE_INTERVAL: Duration = Duration::from_secs(300);
 /// An event that has not failed for this long was erased, or has moved to another process.
-const HISTORY_AGE_MAX: Duration = Duration::from_secs(3_600);
+const HISTORY_AGE_MAX: Duration = Duration::from_secs(1_200);
+/// An event's pause is at least this long for each other event that is failing. Retries precede new
+/// events, so they would otherwise use all the capacity of the target.
+const RETRY_SPACING: Duration = Duration::from_millis(20);
 
 /// What a failure shows about its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +39,7 @@ impl Fault {
     pub(crate) fn of_status(status: u16) -> Self {
         match status {
             429 | 503 => Self::Busy,
-            300..400 | 401..=408 | 410 | 501.. => Self::Unreached,
+            300..=399 | 401..=408 | 410 | 501.. => Self::Unreached,
             _ => Self::Failed,
         }
     }
@@ -47,6 +50,7 @@ pub(crate) struct Attempts {
     limit: u32,
     /// By the position of the event.
     histories: HashMap<String, History>,
+    pruned_at: Option<Instant>,
     /// When the newest request that succeeded was sent.
     accepted_at: Option<Instant>,
     released_at: Option<Instant>,
@@ -66,6 +70,7 @@ impl Attempts {
         Self {
             limit: limit.map_or(ATTEMPTS_MAX, NonZeroU32::get),
             histories: HashMap::new(),
+            pruned_at: None,
             accepted_at: None,
             released_at: None,
             paused_until: None,
@@ -82,7 +87,11 @@ impl Attempts {
 
     /// Returns the pause before the event's next attempt, or `None` if it becomes a dead letter.
     pub(crate) fn fail(&mut self, position: &str, fault: Fault, now: Instant) -> Option<Duration> {
-        self.histories.retain(|_, it| now - it.failed_at < HISTORY_AGE_MAX);
+        if self.pruned_at.is_none_or(|at| now - at >= PAUSE_MAX) {
+            self.histories.retain(|_, it| now - it.failed_at < HISTORY_AGE_MAX);
+            self.pruned_at = Some(now);
+        }
+
         let first = History { failed_at: now, pause: PAUSE_MIN, attempts: 0, is_bad: false };
         let mut history = self.histories.remove(position).unwrap_or(first);
 
@@ -99,8 +108,9 @@ impl Attempts {
             }
         }
 
-        let pause = history.pause;
-        history.pause = EVENT_PAUSE_MAX.min(2 * pause);
+        let others = u32::try_from(self.histories.len()).unwrap_or(u32::MAX);
+        let pause = (others * RETRY_SPACING).clamp(history.pause, EVENT_PAUSE_MAX);
+        history.pause = EVENT_PAUSE_MAX.min(2 * history.pause);
         history.failed_at = now;
         self.histories.insert(position.to_owned(), history);
         Some(pause)
@@ -168,6 +178,17 @@ mod tests {
             assert_eq!(dead_letters(&mut attempts, status, start + 11 * SECOND, 1), 0);
             assert_eq!(dead_letters(&mut attempts, status, start + 12 * SECOND, 1), expected);
         }
+    }
+
+    #[test]
+    fn the_retries_of_many_events_are_spread_out() {
+        let now = Instant::now();
+        let mut attempts = Attempts::new(None);
+        let fail = |offset: u32| attempts.fail(&offset.to_string(), Fault::Failed, now);
+
+        let pauses: Vec<_> = (0..=1_000).filter_map(fail).collect();
+
+        assert_eq!([pauses[0], pauses[1_000]], [SECOND, 20 * SECOND]);
     }
 
     #[test]

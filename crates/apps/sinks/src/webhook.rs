@@ -22,6 +22,8 @@ use crate::http::{Endpoint, requested_pause};
 use crate::source::{Source, event_id};
 
 const CONCURRENCY: usize = 8;
+/// How many events may wait for a retry while later events are sent.
+const RETRY_WINDOW: usize = 4_096;
 const REJECTIONS: &[u16] = &[400, 413, 415, 422];
 /// The shortest secret that the standard allows.
 const SECRET_BYTES_MIN: usize = 24;
@@ -77,7 +79,8 @@ impl Webhook {
     }
 
     pub(crate) async fn run(self, source: &Arc<Source>) -> quipu_client::Result<()> {
-        let worker = Worker::new(source.consumer().concurrency(self.concurrency))
+        let consumer = source.consumer().concurrency(self.concurrency).retry_window(RETRY_WINDOW);
+        let worker = Worker::new(consumer)
             .for_sink()
             .dead_letters(source.subscription.dead_letters.as_str());
         let shared = Arc::new((self, Arc::clone(source)));

@@ -251,10 +251,27 @@ async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_events_that_fill_a_sink_become_dead_letters() -> Result<()> {
+async fn by_default_good_events_do_not_wait_for_a_thousand_bad_ones() -> Result<()> {
+    let scene = Scene::new(Target::default()).await?;
+    scene.publish("a", (FIRST_BAD..FIRST_BAD + 1_000).chain(0..1_000)).await?;
+    let mut sink = scene.sink("webhook");
+    sink["webhook"] = json!({"url": scene.url, "secret": sink["webhook"]["secret"]});
+
+    let _sinks = scene.start(&[sink])?;
+
+    // The bad events have attempts left for longer than this waits.
+    until("the good events", WAIT, async || {
+        let count = scene.target.borrow().posted.len();
+        ensure!(count >= 1_000, "{count} have arrived");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_events_become_dead_letters() -> Result<()> {
     let kinds = ["webhook", "elasticsearch"];
     let scene = Scene::new(Target::default()).await?;
-    // A webhook with a concurrency of 1 holds 16 events.
     let bad = FIRST_BAD..FIRST_BAD + 16;
     scene.publish("a", bad.clone().chain(0..5)).await?;
 

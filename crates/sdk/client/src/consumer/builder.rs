@@ -67,6 +67,7 @@ impl ConsumerBuilder {
             revoke_timeout: Duration::from_secs(30),
             commit_interval: Duration::from_secs(1),
             concurrency: 1,
+            retry_window: 0,
             is_worker: false,
             is_transactional: false,
             transaction_timeout: Duration::from_secs(60),
@@ -202,6 +203,12 @@ impl ConsumerBuilder {
     /// default is 1.
     pub fn concurrency(self, handlers: usize) -> Self {
         self.with(|it| it.concurrency = handlers)
+    }
+
+    /// For sinks: see `Config::retry_window`.
+    #[doc(hidden)]
+    pub fn retry_window(self, messages: usize) -> Self {
+        self.with(|it| it.retry_window = messages)
     }
 
     /// For workers: see `Config::is_worker`.

@@ -90,6 +90,8 @@ pub(super) struct Config {
     pub(super) revoke_timeout: Duration,
     pub(super) commit_interval: Duration,
     pub(super) concurrency: usize,
+    /// How many messages may be in progress whatever the concurrency, if they are small.
+    pub(super) retry_window: usize,
     /// Whether the consumer belongs to a `quipu_worker::Worker`. A worker cancels slow handlers
     /// itself. It also stores crash notes with the group's positions; the notes identify the events
     /// that crash its process.

@@ -24,6 +24,8 @@ use crate::error::RunError;
 /// messages is in its handler, and the rest are waiting for a retry. In an outage, this many
 /// messages may become dead letters at the same time.
 const IN_PROGRESS_MAX: usize = 16;
+/// The total size of the messages in progress from which `Config::retry_window` does not apply.
+const RETRY_WINDOW_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of messages that wait for an earlier message with the same key.
 const WAITING_MAX: usize = 1_000;
 /// Maximum total size of the messages that wait for an earlier message with the same key.
@@ -106,9 +108,11 @@ impl Consumer {
         let table = Arc::clone(&self.table);
         let mut waiting = Waiting::default();
         let mut running = FuturesUnordered::new();
-        let start = |key, message| {
+        let mut running_bytes = 0_usize;
+        let start = |key, message: Message| {
+            let bytes = bytes_of(&message);
             let handling = work(message);
-            async move { (key, handling.await) }
+            async move { (key, bytes, handling.await) }
         };
         // The result of the run, once it is ending.
         let mut outcome: Option<Result<(), RunError<E>>> = None;
@@ -134,7 +138,7 @@ impl Consumer {
                 }
             }
 
-            let is_at_limit = running.len() >= IN_PROGRESS_MAX * self.config.concurrency;
+            let is_at_limit = self.is_at_limit(running.len(), running_bytes);
             let has_room = outcome.is_none() && !is_at_limit && waiting.has_room();
             // Take a message only if a permit is free. The exception is a member that holds no
             // partitions: hung handlers keep their permits, but the error that ended the membership
@@ -156,12 +160,14 @@ impl Consumer {
                 // The select is biased, so pruning must precede the branches below. They are always
                 // ready while there is a backlog, and would starve it.
                 _ = prune.tick(), if outcome.is_none() => waiting.forget_leaving(),
-                Some((key, result)) = next_finished, if is_running => {
+                Some((key, bytes, result)) = next_finished, if is_running => {
+                    running_bytes -= bytes;
                     // The first error is the result of the run.
                     if let Err(error) = result && !matches!(outcome, Some(Err(_))) {
                         outcome = Some(Err(error));
                     }
                     if outcome.is_none() && let Some(message) = waiting.next(key) {
+                        running_bytes += bytes_of(&message);
                         running.push(start(key, message));
                     }
                     // A handler may have blocked the thread. Yield, so that heartbeats can run.
@@ -171,6 +177,7 @@ impl Consumer {
                     Some(Ok(message)) => {
                         let key = key_of(&message);
                         if let Some(message) = waiting.admit(key, message) {
+                            running_bytes += bytes_of(&message);
                             running.push(start(key, message));
                         }
                     }
@@ -186,6 +193,12 @@ impl Consumer {
             }
         }
         outcome.unwrap_or(Ok(()))
+    }
+
+    /// Whether so much is in progress that no further message is taken.
+    fn is_at_limit(&self, messages: usize, bytes: usize) -> bool {
+        let is_in_window = messages < self.config.retry_window && bytes < RETRY_WINDOW_BYTES_MAX;
+        !is_in_window && messages >= IN_PROGRESS_MAX * self.config.concurrency
     }
 }
 
@@ -309,7 +322,11 @@ impl Waiting {
 }
 
 fn bytes_of(message: &Message) -> usize {
-    message.key.as_ref().map_or(0, Bytes::len) + message.value.as_ref().map_or(0, Bytes::len)
+    let mut bytes: usize = message.key.iter().chain(&message.value).map(Bytes::len).sum();
+    for header in &message.headers {
+        bytes += header.key().len() + header.value().map_or(0, Bytes::len);
+    }
+    bytes
 }
 
 /// The hash that groups the messages that must be handled in order. A collision only makes two keys

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::framework::{self, Handle, SkipReason, skipped, wall, with_jitter};
-use quipu_client::{Consumer, Corrupt, Error, Message, Record, Result, RunError};
+use quipu_client::{Consumer, Corrupt, Error, Message, Record, RecordHeader, Result, RunError};
 use quipu_types::{Retry, TimestampMs};
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
@@ -84,7 +84,7 @@ where
     async fn process(&self, message: Message) -> Result<(), RunError<Error>> {
         let handle = Arc::clone(&message.handle);
         let undecodable = message.undecodable.clone();
-        let event = message.into_record();
+        let mut event = message.into_record();
         if let Some(undecodable) = undecodable {
             let event = placeholder(event, &undecodable);
             let nack = Nack::dead_letter(Corrupt::clone(&undecodable.corrupt));
@@ -123,6 +123,9 @@ where
                 .await
                 .map_err(RunError::Consumer)?;
             let AttemptOutcome::RetryAfter(pause) = outcome else { return Ok(()) };
+            if !is_retry {
+                detach(&mut event);
+            }
             if self.wait_for_retry(pause, &handle).await == RetryWait::Interrupted {
                 return Ok(());
             }
@@ -297,5 +300,15 @@ where
                 return RetryWait::Elapsed;
             }
         }
+    }
+}
+
+/// Copies an event's content, so that it does not keep the whole response of its fetch in memory.
+fn detach(event: &mut Record) {
+    for part in event.key.iter_mut().chain(&mut event.value) {
+        *part = part.to_vec().into();
+    }
+    for header in &mut event.headers {
+        *header = RecordHeader::new(header.key(), header.value().map(|it| it.to_vec().into()));
     }
 }
