@@ -123,8 +123,7 @@ impl Caller {
         name: &str,
         id: TopicId,
     ) -> Result<Vec<Arc<Erasure>>, ErasureError> {
-        let rights = self.rights_for(|rights| rights.allows(Action::Subscribe, name)).await?;
-        rights.check(Action::Subscribe, name)?;
+        self.require(Action::Subscribe, name).await?;
 
         let has_topic =
             |erasure: &Erasure| erasure.topics.get(&id).is_some_and(|it| it.name.as_str() == name);
