@@ -30,8 +30,6 @@ from suite_outcome import Outcome
 TOPIC, PARTITIONS = "numbers", 2
 # The topic of the producers that outlive the restore.
 COUNTED = "counted"
-# The default of --offset-gap.
-GAP = 1_000_000_000
 # KafkaJS cannot read LZ4.
 PUBLISH = ("pub", TOPIC, "--key=k", "--compression=none")
 
@@ -39,7 +37,7 @@ PUBLISH = ("pub", TOPIC, "--key=k", "--compression=none")
 class Drill(Cluster):
     """A cluster whose replacement has the same addresses."""
 
-    def __init__(self, tools: dict, s3: seaweed.Seaweed, size: int, secure: bool, gap: int):
+    def __init__(self, tools: dict, s3: seaweed.Seaweed, size: int, secure: bool, gap: bool):
         super().__init__("kafka.create-topics=false", secure=secure)
         self.tools, self.s3, self.members, self.gap = tools, s3, NODES[:size], gap
         self.readers: dict[str, Process] = {}
@@ -184,7 +182,7 @@ class Drill(Cluster):
             it.acks.clear()
 
     def restore(self, *options: str) -> None:
-        gap = [] if self.gap == GAP else [f"--offset-gap={self.gap}"]
+        gap = [] if self.gap else ["--offset-gap=0"]
         self.quipu("backup", "restore", self.s3.url, "--yes", *gap, *options)
         (self.home / "restored").touch()
 
@@ -354,13 +352,13 @@ def a_damaged_object_costs_only_its_own_events(drill: Drill) -> None:
     drill.assert_sagas_end()
 
 
-# Each drill, the size of its first cluster, whether that requires TLS and logins, and the offset gap.
+# Each drill, the size of its first cluster, whether that requires TLS and logins, and whether it leaves a gap.
 DRILLS = [
-    (three_nodes_become_one_and_clients_return_after_their_offsets_are_reused, 3, True, 0),
-    (one_node_becomes_three_while_clients_retry_and_then_a_leader_is_killed, 1, False, 0),
-    (a_deleted_topic_returns_and_clients_return_after_their_offsets_are_reused, 3, True, 0),
-    (a_gap_protects_bare_offsets, 1, False, GAP),
-    (a_damaged_object_costs_only_its_own_events, 1, False, GAP),
+    (three_nodes_become_one_and_clients_return_after_their_offsets_are_reused, 3, True, False),
+    (one_node_becomes_three_while_clients_retry_and_then_a_leader_is_killed, 1, False, False),
+    (a_deleted_topic_returns_and_clients_return_after_their_offsets_are_reused, 3, True, False),
+    (a_gap_protects_bare_offsets, 1, False, True),
+    (a_damaged_object_costs_only_its_own_events, 1, False, True),
 ]
 
 

@@ -4,6 +4,7 @@
 //! all progress, so any machine can continue an interrupted restore.
 
 mod error;
+mod gap;
 mod partition;
 mod plan;
 mod retention;
@@ -12,5 +13,6 @@ mod steps;
 mod window;
 
 pub use error::RestoreError;
+pub use gap::OFFSET_GAP_MAX;
 pub use plan::{Plan, PlannedTopic, Request, Scope};
 pub use retention::Retention;

@@ -68,7 +68,7 @@ pub struct RestorePartition {
     pub leader_epoch: LeaderEpoch,
     /// The number of offsets to skip between the checkpoint's high watermark and the first new
     /// record.
-    pub offset_gap: u32,
+    pub offset_gap: u64,
     /// Whether the preceding piece may still be in flight.
     pub is_pipelined: bool,
 }
@@ -200,7 +200,7 @@ impl Target {
     }
 }
 
-/// A batch without records for `from..until`. `None` if no batch can have that range.
+/// A batch without records for as much of `from..until` as one batch can cover, if any.
 fn empty_batch(
     from: Offset,
     until: Offset,
@@ -208,7 +208,7 @@ fn empty_batch(
     now: TimestampMs,
 ) -> Option<ValidatedBatch> {
     let count = i64::try_from(until.get()).ok()?.checked_sub_unsigned(from.get())?;
-    let record_count = i32::try_from(count).ok().filter(|count| *count > 0)?;
+    let record_count = i32::try_from(count.min(i32::MAX.into())).ok().filter(|count| *count > 0)?;
 
     // The header is taken from a batch whose only record was removed, as by compaction.
     let mut builder = BatchBuilder::new(now);
@@ -230,6 +230,20 @@ fn empty_batch(
     };
     _ = header.seal(&mut bytes);
     ValidatedBatch::parse(bytes.into()).ok()
+}
+
+fn empty_batches(
+    mut from: Offset,
+    until: Offset,
+    leader_epoch: LeaderEpoch,
+    now: TimestampMs,
+) -> Vec<ValidatedBatch> {
+    let mut batches = Vec::new();
+    while let Some(batch) = empty_batch(from, until, leader_epoch, now) {
+        from = batch.header().end_offset();
+        batches.push(batch);
+    }
+    batches
 }
 
 /// Whether this node has a complete replica of a partition.
@@ -422,11 +436,14 @@ impl Restorer {
         let gap_end = state.progress().high_watermark();
         // The gap is queued before the adoption, so both can share a flush. If batches are missing,
         // it has no effect, and the adoption fails.
-        let gap_import = empty_batch(gap_start, gap_end, leader_epoch, self.node.cluster_time())
-            .map(|gap| shard.import(partition, target.move_id, log_start, gap, deadline));
+        let gap = empty_batches(gap_start, gap_end, leader_epoch, self.node.cluster_time());
+        let gap_imports: Vec<_> = gap
+            .into_iter()
+            .map(|batch| shard.import(partition, target.move_id, log_start, batch, deadline))
+            .collect();
         let adopt = target.adopt_command(leader_epoch, state.encode());
         let adoption = shard.control_as_leader(adopt, deadline).await;
-        if let Some(import) = gap_import {
+        for import in gap_imports {
             import.await?;
         }
 

@@ -230,8 +230,8 @@ impl PartitionCheckpoint {
     }
 
     /// Moves the end past `count` offsets without records. The result names no segment file.
-    pub fn skip_offsets(&mut self, count: u32) {
-        self.progress.advance_high_watermark_to(self.progress.high_watermark().plus(count.into()));
+    pub fn skip_offsets(&mut self, count: u64) {
+        self.progress.advance_high_watermark_to(self.progress.high_watermark().plus(count));
         self.end = end_without_file(self.progress);
     }
 

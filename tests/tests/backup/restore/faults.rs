@@ -152,7 +152,7 @@ async fn a_full_disk_stops_a_restore_until_it_has_space_needs_root() -> Result<(
     let space = rustix::fs::statvfs(disk.mounted())?;
     let (bytes, flags) = (space.f_bavail * space.f_frsize, rustix::fs::FallocateFlags::empty());
     rustix::fs::fallocate(fs::File::create(&filler)?, flags, 0, bytes - (30 << 20))?;
-    let failed = operator.run(&["backup", "restore", "b", "--yes"]).await?;
+    let failed = operator.run(&["backup", "restore", "b", "--yes", "--offset-gap=0"]).await?;
     ensure!(failed.code != Some(0) && failed.stderr.contains("add disk space"), "{failed:?}");
     fs::remove_file(filler)?;
     is_not_served(&target, "fees").await?;

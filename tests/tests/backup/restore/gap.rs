@@ -15,7 +15,8 @@ use super::{WAIT, checksums, expect, positions};
 use crate::backup::{cluster_of, create, data_files, newest, publish};
 use crate::cli::operator::Operator;
 
-const GAP: u64 = i32::MAX as u64;
+/// It takes three batches.
+const GAP: u64 = 5_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gaps() -> Result<()> {
@@ -83,7 +84,7 @@ async fn a_second_run_may_change_the_gap_until_a_partition_is_complete() -> Resu
         let line = format!("backup restore b -y --topic fees --as {name} --offset-gap {gap}");
         expect(&operator, &line, code, text).await
     };
-    restore("a", GAP + 1, 2, "2147483647").await?;
+    restore("a", u64::MAX, 2, "10000000000000").await?;
     let data = data_files(&location).await?.remove(0);
     let intact = fs::read(&data)?;
     fs::write(&data, vec![0; intact.len()])?;
@@ -119,18 +120,23 @@ async fn by_default_new_events_follow_every_offset_that_a_consumer_has_stored() 
     }
     expect(&operator, "backup create b --exclude excluded", 0, "").await?;
 
+    let mut stored = 15;
     for (scope, topics) in [("", vec!["saved", "excluded"]), (" --topic saved", vec!["saved"])] {
         for &topic in &topics {
             client.admin().delete_topic(topic).await?;
         }
-        expect(&operator, &format!("backup restore b --yes{scope}"), 0, "plus 1000000000").await?;
+        let restore = format!("backup restore b --yes -o json{scope}");
+        let result = expect(&operator, &restore, 0, "").await?.json()?;
+        let end = result["offset_gap"].as_u64().context("no gap")? + 18;
         for topic in topics {
             publish(&cluster.client().await?, topic, 100..108).await?;
-            let read = format!("sub {topic} --from 15 --until end -o raw");
+            let read = format!("sub {topic} --from {stored} --until end -o raw");
             let values = expect(&operator, &read, 0, "value-100").await?.stdout;
             assert_eq!(values.lines().count(), 8, "{topic}: {values}");
-            assert_eq!(checksums(&client, topic).await?[0].1, 1_000_000_018);
+            assert_eq!(checksums(&client, topic).await?[0].1, end);
         }
+        // The second restore must also pass the offsets of the first.
+        stored = end;
     }
     Ok(())
 }

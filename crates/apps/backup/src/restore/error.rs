@@ -34,7 +34,7 @@ pub enum RestoreError {
         "an earlier run has completed partitions with a gap of {0} offsets, which cannot grow; \
          continue with --offset-gap {0}, or start again: delete the topic, or use a new cluster"
     )]
-    GapIsFinal(u32),
+    GapIsFinal(u64),
     #[error(
         "the unfinished restore cannot continue, because it may have copied events that were erased \
          since; {remedy}"

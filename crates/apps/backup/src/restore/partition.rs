@@ -52,11 +52,11 @@ impl<'a> Transfer<'a> {
     }
 
     /// Restores all partitions. `topic_ids` are the new ids of the plan's topics. Returns the
-    /// offset gap: the number of offsets that each partition leaves unused after its backup point.
+    /// smallest offset gap of any partition.
     ///
-    /// All partitions must get the same gap, and completing a partition fixes its gap. So all are
-    /// copied first, which also reveals the gap that an interrupted run has used.
-    pub(super) async fn run(&self, topic_ids: &[Bytes]) -> Result<u32, RestoreError> {
+    /// Completing a partition fixes its gap. So all are copied first, which also reveals the gap
+    /// that an interrupted run has used.
+    pub(super) async fn run(&self, topic_ids: &[Bytes]) -> Result<u64, RestoreError> {
         let partitions = || {
             stream::iter(self.plan.topics.iter().zip(topic_ids).flat_map(|(topic, topic_id)| {
                 let partitions = topic.saved.ids().zip(&topic.saved.partitions);
@@ -66,12 +66,16 @@ impl<'a> Transfer<'a> {
 
         let copies = partitions().map(|(topic_id, id, saved)| self.copy(topic_id, id, saved));
         let gaps: Vec<_> = copies.buffer_unordered(CALLS_MAX).try_collect().await?;
-        let gap = gaps.iter().copied().fold(self.plan.request.offset_gap, u32::max);
+        let gap = gaps.iter().copied().fold(self.plan.offset_gap, u64::max);
 
-        let completions =
-            partitions().map(|(topic_id, id, saved)| self.complete(topic_id, id, saved, gap));
+        let smallest = &AtomicU64::new(gap);
+        let completions = partitions().map(|(topic_id, id, saved)| async move {
+            let stored_gap = self.complete(topic_id, id, saved, gap).await?;
+            smallest.fetch_min(stored_gap, Ordering::Relaxed);
+            Ok::<_, Error>(())
+        });
         run_stage(self.observer, "completing partitions", gaps.len(), completions).await?;
-        Ok(gap)
+        Ok(smallest.load(Ordering::Relaxed))
     }
 
     /// Sends the missing batches. Returns the gap that an earlier run has left.
@@ -80,7 +84,7 @@ impl<'a> Transfer<'a> {
         topic_id: &Bytes,
         id: PartitionId,
         saved: &Partition,
-    ) -> Result<u32, RestoreError> {
+    ) -> Result<u64, RestoreError> {
         let Plan { steps, repository, erasures, is_resumed, request, .. } = self.plan;
         let send = |batches, is_pipelined| {
             steps.send(Step::Partition(v1::RestorePartition {
@@ -96,8 +100,8 @@ impl<'a> Transfer<'a> {
         } else {
             v1::RestoreResponse::default()
         };
-        let gap = u32::try_from(status.end.saturating_sub(saved.end.get())).unwrap_or(u32::MAX);
-        if status.is_complete && gap < request.offset_gap {
+        let gap = status.end.saturating_sub(saved.end.get());
+        if status.is_complete && gap < request.offset_gap_min() {
             return Err(RestoreError::GapIsFinal(gap));
         }
 
@@ -141,23 +145,24 @@ impl<'a> Transfer<'a> {
         Ok(gap)
     }
 
+    /// Returns the partition's gap, which an earlier run may have fixed.
     async fn complete(
         &self,
         topic_id: &Bytes,
         id: PartitionId,
         saved: &Partition,
-        offset_gap: u32,
-    ) -> Result<()> {
+        offset_gap: u64,
+    ) -> Result<u64> {
         let checkpoint = Some(saved.checkpoint.clone());
-        let end = saved.end.plus(offset_gap.into());
+        let end = saved.end.plus(self.plan.request.offset_gap_min());
         let request = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
         let response = self.plan.steps.send(Step::Partition(request)).await?;
 
-        if !response.is_complete || response.end != end.get() {
-            let what = format!("the end {} for a partition that ends at {end}", response.end);
+        if !response.is_complete || response.end < end.get() {
+            let what = format!("the end {} for a partition that reaches {end}", response.end);
             return Err(Error::InvalidResponse { what });
         }
-        Ok(())
+        Ok(response.end - saved.end.get())
     }
 
     fn add_progress(&self, bytes: u64) {

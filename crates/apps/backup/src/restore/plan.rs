@@ -21,8 +21,6 @@ const OWN_TOPICS: [&str; 2] = [TopicName::AUDIT, TopicName::CANARY];
 /// Maximum share of a topic that retention may delete right after the restore. Above it, the user
 /// must choose a retention explicitly.
 const EXPIRED_PERCENT_MAX: u8 = 50;
-/// Covers a day of 10,000 events per second in one partition, and leaves offsets easy to read.
-const OFFSET_GAP_DEFAULT: u32 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -31,9 +29,8 @@ pub struct Request {
     /// continued if there is one, and otherwise the newest backup is used.
     pub at: Option<TimestampMs>,
     pub retention: Option<Retention>,
-    /// How many offsets stay unused after each partition's backup point. [`Plan::run`] raises it to
-    /// the gap that an interrupted run has left.
-    pub offset_gap: u32,
+    /// With `None`, the plan chooses [`Plan::offset_gap`].
+    pub offset_gap: Option<u64>,
     /// Whether damaged objects and missing partitions become [`Plan::losses`] instead of errors.
     pub skips_damaged: bool,
 }
@@ -45,14 +42,6 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// The offset gap if the user chooses none. No consumer has an offset in a renamed topic.
-    pub fn default_offset_gap(&self) -> u32 {
-        match self {
-            Self::Topic { source, target, .. } if source != target => 0,
-            Self::Topic { .. } | Self::Cluster => OFFSET_GAP_DEFAULT,
-        }
-    }
-
     /// Advice for giving up an unfinished restore.
     pub fn how_to_abandon(&self) -> String {
         match self {
@@ -74,6 +63,9 @@ pub struct Plan {
     /// The current time according to the target cluster.
     pub now: TimestampMs,
     pub is_resumed: bool,
+    /// How many offsets stay unused after each partition's backup point. Partitions that an
+    /// interrupted run has completed keep their gap, so [`Plan::run`] sets it to the smallest.
+    pub offset_gap: u64,
     /// The erasures that are applied to the batches.
     pub erasures: Arc<[Erasure]>,
     /// The URLs of the saved erasures that are damaged or missing, and are not applied.
@@ -161,6 +153,7 @@ impl Plan {
             target: cluster.cluster_id,
             now: TimestampMs::new(cluster.time_ms),
             is_resumed,
+            offset_gap: 0,
             erasures,
             lost_erasures,
             losses,
@@ -178,6 +171,7 @@ impl Plan {
             ));
         }
         plan.warn_about_missing_backup().await?;
+        plan.plan_offset_gap();
         plan.plan_topics().await?;
         plan.plan_scope(client, &backups, observer).await?;
         Ok(plan)
@@ -318,7 +312,7 @@ impl Plan {
                 .push(format!("the cluster has too few nodes for the replication of {topics}"));
         }
 
-        if self.request.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
+        if self.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
             let warning = "with --offset-gap 0, consumers that keep their own offsets (in a \
                            database, or with Kafka's assign()) can skip new events";
             self.warnings.push(warning.to_owned());

@@ -38,7 +38,7 @@ impl Plan {
         }
 
         let gap = Transfer::new(self, observer).run(&topic_ids).await?;
-        self.request.offset_gap = gap;
+        self.offset_gap = gap;
         self.restore_positions(&topic_ids, observer).await?;
 
         observer.stage("opening topics");

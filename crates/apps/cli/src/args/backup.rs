@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
+use quipu_backup::restore::OFFSET_GAP_MAX;
 use quipu_types::ClusterId;
 
 /// `quipu backup`.
@@ -125,9 +126,10 @@ pub struct RestoreArgs {
     pub retention: Option<String>,
     /// Leave this many offsets unused after the end of each partition, so that a consumer with a
     /// later offset continues at the first new event. Choose more than any partition has received
-    /// since the backup. Default: 1000000000, or 0 with --as.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(i32::MAX)))]
-    pub offset_gap: Option<u32>,
+    /// since the backup. Default: 1000000000 plus 100000 per second of the backup's age, or 0 with
+    /// --as.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=OFFSET_GAP_MAX))]
+    pub offset_gap: Option<u64>,
     /// Restore everything that is intact, list the missing offsets, and exit with code 7 if there
     /// are any. This reads the whole backup first.
     #[arg(long)]

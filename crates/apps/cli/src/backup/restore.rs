@@ -85,12 +85,11 @@ fn request(args: &RestoreArgs) -> Result<Request> {
     let retention = args.retention.as_ref().map(|text| {
         text.parse().map_err(|why| Failure::usage(format!("--retention {text}: {why}")))
     });
-    let offset_gap = args.offset_gap.unwrap_or_else(|| scope.default_offset_gap());
     Ok(Request {
         scope,
         at: parse_at(args.at.as_deref())?,
         retention: retention.transpose()?,
-        offset_gap,
+        offset_gap: args.offset_gap,
         skips_damaged: args.skip_damaged,
     })
 }
@@ -125,8 +124,7 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
         .filter(|topic| group_names(topic).contains(GROUP))
         .map(|topic| topic.name.clone())
         .collect();
-    let has_gaps =
-        plan.request.offset_gap > 0 || !plan.erasures.is_empty() || !plan.losses.is_empty();
+    let has_gaps = plan.offset_gap > 0 || !plan.erasures.is_empty() || !plan.losses.is_empty();
     if topics.is_empty() || !has_gaps {
         return;
     }
@@ -202,10 +200,9 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         let erasures = counted(erasure_count, "later erasure");
         output::note(&format!("without the records of {erasures}"));
     }
-    let gap = plan.request.offset_gap;
+    let gap = plan.offset_gap;
     if gap > 0 {
         output::note(&format!("with an offset gap of {gap} after each partition"));
-        output::note("if clients have used an earlier restore of this backup, raise --offset-gap");
     }
 
     for loss in &plan.losses {
@@ -266,9 +263,10 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
     }
     output::table(&["topic", "partition", "end offset"], rows)?;
 
-    let gap = plan.request.offset_gap;
+    let gap = plan.offset_gap;
     if gap > 0 {
-        output::note(&format!("new events start at these offsets plus {gap}"));
+        let or_more = if plan.is_resumed { " or more" } else { "" };
+        output::note(&format!("new events start at these offsets plus {gap}{or_more}"));
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");
     }
@@ -306,7 +304,7 @@ fn document(plan: &Plan, dry_run: bool) -> Value {
         "topics": Vec::from_iter(topics),
         "missing": plan.losses,
         "warnings": plan.warnings,
-        "offset_gap": plan.request.offset_gap,
+        "offset_gap": plan.offset_gap,
         "resumed": plan.is_resumed,
         "dry_run": dry_run,
     })

@@ -13,6 +13,8 @@ use super::{groups, validate};
 /// Maximum length of a backup's name, in bytes. Each topic stores the name in the metadata while it
 /// is being restored.
 const BACKUP_NAME_BYTES_MAX: usize = 256;
+/// A gap of this size takes 4,657 empty batches.
+const OFFSET_GAP_MAX: usize = 10_000_000_000_000;
 
 pub(super) async fn handle(
     call: Call,
@@ -46,7 +48,8 @@ pub(super) async fn handle(
         }
         Step::Partition(step) => {
             let topic = validate::topic_id(&step.topic_id, || "partition.topic_id".to_owned())?;
-            validate::at_most(step.offset_gap as usize, i32::MAX as usize, "partition.offset_gap")?;
+            let gap = usize::try_from(step.offset_gap).unwrap_or(usize::MAX);
+            validate::at_most(gap, OFFSET_GAP_MAX, "partition.offset_gap")?;
             let piece = RestorePartition {
                 partition: PartitionId::new(topic, validate::partition(step.partition)),
                 log_start: Offset::new(step.log_start),
