@@ -54,9 +54,11 @@ pub struct Prune<'a> {
 }
 
 impl<'a> Prune<'a> {
-    /// Fails if a manifest that is kept cannot be read, or if the newest backup is damaged.
-    /// `now` gives the age only of files that no backup needs.
+    /// Fails if a manifest that is kept cannot be read, or if the newest backup is damaged or
+    /// missing. `now` gives the age only of files that no backup needs.
     pub async fn plan(repository: &'a Repository, keep: Keep, now: TimestampMs) -> Result<Self> {
+        // A lost manifest can be put back only while its objects exist.
+        repository.check_latest().await?;
         let backups = repository.backups().await?;
         let unused = repository.inventory().await?;
         let expired_backups = keep.expired(&candidates(repository, &backups, &unused).await?);

@@ -137,6 +137,7 @@ async fn after_the_loss_of_the_newest_manifest_an_earlier_backup_can_be_chosen()
     let bench = history().await;
     let backups = bench.repository.backups().await.unwrap();
     attack_last(&bench.repository, Folder::Backups, Attack::Delete).await;
+    assert!(matches!(bench.prune(100).await.err(), Some(Error::MissingManifest { .. })));
 
     let repository = Repository::open(bench.repository.objects.clone(), None).await.unwrap();
     assert_eq!(repository.choose(Some(backups[1])).await.unwrap(), backups[1]);
