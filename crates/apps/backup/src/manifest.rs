@@ -96,7 +96,8 @@ pub struct Partition {
     #[serde(with = "as_base64")]
     pub checkpoint: Bytes,
     pub positions: Vec<Position>,
-    /// Whether the partition had no leader at the backup point. It is then empty, at offset 0.
+    /// Whether the partition had no leader at the backup point. It is then empty, at the end that
+    /// it had in the previous backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_missing: bool,
     /// The backup point at which the partition was last copied from its start. It is set only while

@@ -97,6 +97,8 @@ async fn a_backup_names_a_partition_without_a_leader_and_saves_the_rest() -> Res
     let restore = format!("backup restore {} --yes", saver.home().join("b").display());
     expect(&operator, &restore, 1, "lacks scratch/0").await?;
     expect(&operator, &format!("{restore} --skip-damaged"), 7, "all of scratch/0").await?;
-    assert_eq!(offsets(&target.client().await?, "labs").await?, [0, 1]);
+    let client = target.client().await?;
+    assert_eq!(offsets(&client, "labs").await?, [0, 1]);
+    assert_eq!(client.admin().describe_topic("scratch").await?.partitions[0].log_start, Some(1));
     Ok(())
 }

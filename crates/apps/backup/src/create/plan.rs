@@ -32,19 +32,17 @@ pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &d
         for topic in topics {
             topic.is_excluded = true;
             for partition in &mut topic.partitions {
-                // Keep the end, so that a restore does not use the earlier offsets again.
-                let Partition { end, leader_epoch, .. } = *partition;
-                let checkpoint = PartitionCheckpoint::bare(Progress::new(end, end)).encode();
-                *partition = Partition {
-                    log_start: end,
-                    end,
-                    leader_epoch,
-                    checkpoint,
-                    ..Partition::default()
-                };
+                *partition = empty_at_end(partition);
             }
         }
     }
+}
+
+/// An empty partition with the same end, so that a restore does not use earlier offsets again.
+fn empty_at_end(partition: &Partition) -> Partition {
+    let Partition { end, leader_epoch, .. } = *partition;
+    let checkpoint = PartitionCheckpoint::bare(Progress::new(end, end)).encode();
+    Partition { log_start: end, end, leader_epoch, checkpoint, ..Partition::default() }
 }
 
 /// Replaces a manifest with that of a later point, and keeps the objects that are still valid.
@@ -76,6 +74,13 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
         let tombstone_ms = topic.tombstone_ms.into_iter().chain(earlier.tombstone_ms).min();
         let partitions = topic.ids().zip(&mut topic.partitions).zip(earlier.partitions);
         for ((id, partition), earlier) in partitions {
+            // The end of a partition without a leader is unknown, so keep the last known one.
+            if (partition.is_missing || topic.is_excluded) && partition.end < earlier.end {
+                *partition =
+                    Partition { is_missing: partition.is_missing, ..empty_at_end(&earlier) };
+                continue;
+            }
+
             // A log's end moves backwards if the cluster's disks were replaced with an older copy.
             // The earlier objects may then hold records that the log no longer has.
             if partition.end < earlier.end {
