@@ -35,6 +35,8 @@ async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gap
     client.streams().append("cases", "a", Expected::NoStream, event(0)).await?;
     let mut offsets = Vec::new();
     for round in 1..=3 {
+        let end = 5 + (round - 1) * (GAP + 1);
+        client.admin().commit_offsets("idle", [("fees", 0, end)]).await?;
         let target = cluster_of(1).await?;
         let operator = Operator::of(&target)?;
         create(&Operator::of(&cluster)?, operator.home().join("b")).await?;
@@ -45,6 +47,11 @@ async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gap
         cluster.wait_healthy().await?;
         client = cluster.client().await?;
         assert_eq!(positions(&client, "g").await?[0].1, 5);
+        until("no lag in the gap", WAIT, async || {
+            ensure!(client.admin().describe_group("idle").await?.partitions[0].lag == Some(0));
+            Ok(())
+        })
+        .await?;
         assert_eq!(DeadLetters::new(&client).topics().await?[0].open, 2);
         let again = "backup create c --exclude __audit -o json";
         expect(&operator, again, 0, "").await?;
