@@ -154,10 +154,12 @@ impl Repair {
 
         let old = self.rewrite.old();
         let found = self.rewrite.bytes();
-        // The copy must have the size of the damaged segment, with two exceptions. A segment too
-        // damaged to have a known largest timestamp may also be truncated. And a copy with gaps
-        // lacks erased records that the segment may still have.
-        if old.max_timestamp.is_some() && !self.has_gaps && found != old.bytes {
+        // The copy must have the size of the damaged segment, with three exceptions. A segment too
+        // damaged to have a known largest timestamp may also be truncated. A copy with gaps
+        // lacks erased records that the segment may still have. And the segment may lack trimmed
+        // records that the copy still has.
+        let may_differ = self.has_gaps || old.base < self.reader.durable_log_start();
+        if old.max_timestamp.is_some() && !may_differ && found != old.bytes {
             return Err(RepairError::Size { expected: old.bytes, found });
         }
 
