@@ -90,8 +90,11 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
             partition.copied_whole_at = earlier.copied_whole_at;
             partition.objects = earlier.objects;
             partition.objects.retain(|object| object.end > partition.log_start);
-            if partition.log_start != earlier.log_start {
-                // The first object has exactly the records from the earlier log start on.
+            // A compacted partition can only be copied as a whole, and retention may move its start
+            // before every backup. Its trimmed records stay until the next whole copy is due.
+            let is_deferred = tombstone_ms.is_some() && partition.log_start > earlier.log_start;
+            if partition.log_start != earlier.log_start && !is_deferred {
+                // The first object may lack the records below the earlier log start.
                 let higher_start = partition.log_start.max(earlier.log_start);
                 partition.discard(|object| object.start < higher_start);
             }

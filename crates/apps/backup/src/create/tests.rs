@@ -251,6 +251,22 @@ async fn an_erasure_replaces_only_its_objects_unless_the_cluster_has_forgotten_o
 }
 
 #[tokio::test]
+async fn a_trim_causes_no_whole_copy() {
+    for (topic, expected) in [(PLAIN, 1), (COMPACTED, 0)] {
+        let bench = Bench::new().await;
+        bench.append(topic, 0..30);
+        bench.create().await;
+        bench.cluster.borrow_mut().trim(topic, 2);
+        assert_eq!(bench.create().await.uploaded_objects, expected);
+
+        bench.cluster.borrow_mut().now += TOMBSTONE_MS;
+        bench.create().await;
+        let newest = bench.newest().await;
+        assert_eq!(newest.topics[topic].partitions[0].objects[0].start, Offset::new(2));
+    }
+}
+
+#[tokio::test]
 async fn a_lost_erasure_is_detected_and_the_next_backup_saves_it_again() {
     let bench = Bench::new().await;
     let repository = &bench.repository;

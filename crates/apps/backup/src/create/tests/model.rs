@@ -93,6 +93,10 @@ impl Cluster {
         log.batches.push(ValidatedBatch::parse(stored.into()).unwrap());
     }
 
+    pub(super) fn trim(&mut self, topic: usize, start: usize) {
+        self.logs[topic].start = start;
+    }
+
     pub(super) fn compact(&mut self) {
         let (mut keys, expired) = (BTreeSet::new(), self.now - TOMBSTONE_MS);
         self.logs[COMPACTED].remove(|_, it| {
