@@ -3,6 +3,8 @@
 //! A checkpoint deletes only whole segments. Each replica rewrites the remaining one as an erasure
 //! does. It finds the work in its files, so it continues after a restart, a repair or a move.
 
+mod pace;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +15,12 @@ use quipu_partition::PartitionHandle;
 use quipu_shard::{PartitionControl, Shard};
 use quipu_types::{Offset, PartitionId};
 
+use self::pace::Pace;
 use crate::damage::Damages;
 use crate::erasure::{SEALS_MAX, blocking};
 
-/// The pause after a pass is at least this many times as long as its rewrites took, so that a
-/// client that trims continuously cannot keep the disk busy.
+/// The pause after a pass is at least this many times as long as its rewrites took, so that trims
+/// of many partitions cannot keep the disk busy.
 const PAUSE_FACTOR: u32 = 10;
 
 /// A segment that begins below the log start.
@@ -55,11 +58,12 @@ struct Task {
     shard: Shard,
     /// The segments without trimmed records. They are searched again only after a change.
     clean: BTreeMap<PartitionId, PartlyTrimmed>,
+    paces: BTreeMap<PartitionId, Pace>,
 }
 
 /// Cleans one shard's partitions periodically until cancelled.
 pub(crate) async fn run(local: Arc<Node>, damages: Arc<Damages>, shard: Shard, interval: Duration) {
-    let mut task = Task { local, damages, shard, clean: BTreeMap::new() };
+    let mut task = Task { local, damages, shard, clean: BTreeMap::new(), paces: BTreeMap::new() };
     let mut rewrite_time = Duration::ZERO;
     loop {
         tokio::time::sleep(interval.max(rewrite_time * PAUSE_FACTOR)).await;
@@ -71,23 +75,38 @@ impl Task {
     /// Returns how long the rewrites took.
     async fn pass(&mut self) -> Duration {
         let mut clean = BTreeMap::new();
+        let mut paces = BTreeMap::new();
         let mut unsealed = Vec::new();
         let mut rewrite_time = Duration::ZERO;
         for handle in self.partitions() {
             let partition = handle.id();
-            match self.clean_partition(&handle).await {
+            let Some(segment) = PartlyTrimmed::of(&handle) else {
+                // A series of trims continues in the next segment.
+                paces.extend(self.paces.remove_entry(&partition));
+                continue;
+            };
+            let now = self.local.clock.monotonic();
+            let mut pace = self.paces.remove(&partition).unwrap_or_else(|| Pace::new(segment, now));
+            pace.observe(segment, now);
+
+            match self.clean_partition(&handle, segment, pace.is_due(now)).await {
                 Ok(Outcome::Clean(segment)) => {
                     clean.insert(partition, segment);
                 }
                 Ok(Outcome::NeedsSeal) => unsealed.push(partition),
-                Ok(Outcome::Rewritten(time)) => rewrite_time += time,
+                Ok(Outcome::Rewritten(time)) => {
+                    pace.record_rewrite(now);
+                    rewrite_time += time;
+                }
                 Ok(Outcome::Skipped) => {}
                 Err(error) => {
                     tracing::warn!(%partition, %error, "cannot remove trimmed records from the disk yet");
                 }
             }
+            paces.insert(partition, pace);
         }
         self.clean = clean;
+        self.paces = paces;
 
         for part in unsealed.chunks(SEALS_MAX) {
             join_all(part.iter().map(|partition| self.seal(*partition))).await;
@@ -105,9 +124,13 @@ impl Task {
             .collect()
     }
 
-    async fn clean_partition(&self, handle: &PartitionHandle) -> Result<Outcome, String> {
+    async fn clean_partition(
+        &self,
+        handle: &PartitionHandle,
+        segment: PartlyTrimmed,
+        is_due: bool,
+    ) -> Result<Outcome, String> {
         let partition = handle.id();
-        let Some(segment) = PartlyTrimmed::of(handle) else { return Ok(Outcome::Skipped) };
         if self.clean.get(&partition) == Some(&segment) {
             return Ok(Outcome::Clean(segment));
         }
@@ -125,7 +148,7 @@ impl Task {
                 tracing::info!(%partition, bytes, "reclaimed the disk space of trimmed records");
             }
         }
-        self.erase(handle).await
+        if is_due { self.erase(handle).await } else { Ok(Outcome::Skipped) }
     }
 
     /// The caller holds the rewrite lock.
