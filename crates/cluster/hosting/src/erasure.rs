@@ -310,7 +310,7 @@ fn matcher(
     let partition = handle.id();
     move |at, record| {
         erasure.erases(partition, at, record.key.as_deref())
-            || dead_letters::is_erased_by(&erasure, &image, record)
+            || dead_letters::is_erased_by(&erasure, &image, partition.topic, record)
     }
 }
 

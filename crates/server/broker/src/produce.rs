@@ -361,6 +361,13 @@ impl Broker {
         if topic.name.is_internal() && !is_written_by_node {
             return Err(ProduceError::Protected(topic.name.clone()));
         }
+        // A producer cannot send gaps, so they come from the inspection.
+        if batch.header().has_gaps() {
+            tracing::info!(
+                topic = %topic.name, partition = %partition.index,
+                "dropping dead letters of erased records"
+            );
+        }
         Ok(Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired })
     }
 

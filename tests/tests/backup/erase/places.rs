@@ -55,8 +55,8 @@ async fn fill(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
-fn dead_letter(key: &str, offset: &str) -> NewRecord {
-    NewRecord::new("jobs.dlq", key)
+fn dead_letter(topic: &str, key: &str, offset: &str) -> NewRecord {
+    NewRecord::new(topic, key)
         .key(key)
         .header("quipu-dlq-topic", "jobs")
         .header("quipu-dlq-partition", "0")
@@ -70,8 +70,8 @@ async fn erase(bench: &Bench, location: &str) -> Result<()> {
     ensure!(exported.contains("Ford") && !exported.contains(MARKER), "{exported}");
 
     // Receivers had these records before the erasure. Only the second dead letter is stored.
-    bench.client.publish(dead_letter(MARKER, "1")).await?;
-    bench.client.publish(dead_letter("Ford", "2")).await?;
+    bench.client.publish(dead_letter("jobs.dlq", MARKER, "1")).await?;
+    bench.client.publish(dead_letter("jobs.dlq", "Ford", "2")).await?;
     let letters = bench.events("jobs.dlq").await?;
     ensure!(letters.len() == 2, "{letters:?}");
     Ok(())
@@ -137,6 +137,25 @@ async fn walk(removal: Removal) -> Result<()> {
 
     for place in documented_places()? {
         Box::pin(check(&bench, backups.path(), place)).await.context(place)?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_late_dead_letter_is_erased_only_within_the_reach_of_the_erasure() -> Result<()> {
+    let bench = Bench::start(1, &SETTINGS).await?;
+    bench.run("topic create jobs --partitions 1").await?;
+    bench.client.publish(NewRecord::new("jobs", MARKER).key(MARKER)).await?;
+    bench.run(&format!("erase start --key {MARKER} --topic jobs --wait --yes")).await?;
+
+    for (topic, expected) in [("jobs.dlq", 1), ("other", 2)] {
+        bench.run(&format!("topic create {topic} --partitions 1")).await?;
+        // Offset 1 is later than the erasure.
+        for offset in ["0", "1"] {
+            bench.client.publish(dead_letter(topic, MARKER, offset)).await?;
+        }
+        let letters = bench.events(topic).await?;
+        ensure!(letters.len() == expected, "{topic}: {letters:?}");
     }
     Ok(())
 }

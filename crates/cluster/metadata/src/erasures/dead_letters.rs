@@ -3,9 +3,10 @@
 //! A consumer that had a record before its erasure can send a dead letter at any later time. That
 //! copy is above the end offsets of the erasure, so it is recognised by the origin in its headers.
 
+use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::erasure::Erasure;
 use quipu_types::record::Record;
-use quipu_types::{Offset, PartitionId, PartitionIndex, TopicName};
+use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId, TopicName};
 
 use crate::image::Image;
 
@@ -14,26 +15,75 @@ const PARTITION_HEADER: &str = "quipu-dlq-partition";
 /// A header that every dead letter has.
 pub const OFFSET_HEADER: &str = "quipu-dlq-offset";
 
-/// Whether `record` is the dead letter of a record that `erasure` covers.
+/// Whether `record` in the topic `target` is the dead letter of a record that `erasure` covers.
 #[must_use]
-pub fn is_erased_by(erasure: &Erasure, image: &Image, record: &Record) -> bool {
-    let Some((partition, offset)) = origin(image, record) else { return false };
-    erasure.erases(partition, offset, record.key.as_deref())
+pub fn is_erased_by(erasure: &Erasure, image: &Image, target: TopicId, record: &Record) -> bool {
+    Letter::parse(target, record).is_some_and(|letter| letter.is_erased_by(erasure, image))
 }
 
 /// Like [`is_erased_by`], for all stored erasures.
 #[must_use]
-pub fn is_erased(image: &Image, record: &Record) -> bool {
-    let Some((partition, offset)) = origin(image, record) else { return false };
-    image.erasures.all().any(|erasure| erasure.erases(partition, offset, record.key.as_deref()))
+pub fn is_erased(image: &Image, target: TopicId, record: &Record) -> bool {
+    let Some(letter) = Letter::parse(target, record) else { return false };
+    image.erasures.all().any(|erasure| letter.is_erased_by(erasure, image))
 }
 
-fn origin(image: &Image, record: &Record) -> Option<(PartitionId, Offset)> {
-    // No offset is above `i64::MAX`.
-    let offset = u64::try_from(header(record, OFFSET_HEADER)?.parse::<i64>().ok()?).ok()?;
-    let index = PartitionIndex::new(header(record, PARTITION_HEADER)?.parse().ok()?);
-    let name = TopicName::new(header(record, TOPIC_HEADER)?).ok()?;
-    Some((PartitionId::new(image.topic(&name)?.id, index), Offset::new(offset)))
+struct Letter<'a> {
+    target: TopicId,
+    key: &'a [u8],
+    source: TopicName,
+    index: PartitionIndex,
+    offset: Offset,
+}
+
+impl<'a> Letter<'a> {
+    fn parse(target: TopicId, record: &'a Record) -> Option<Self> {
+        // No offset is above `i64::MAX`.
+        let offset = u64::try_from(header(record, OFFSET_HEADER)?.parse::<i64>().ok()?).ok()?;
+        Some(Self {
+            target,
+            key: record.key.as_deref()?,
+            source: TopicName::new(header(record, TOPIC_HEADER)?).ok()?,
+            index: PartitionIndex::new(header(record, PARTITION_HEADER)?.parse().ok()?),
+            offset: Offset::new(offset),
+        })
+    }
+
+    fn is_erased_by(&self, erasure: &Erasure, image: &Image) -> bool {
+        let Some(source) = self.source_id(erasure, image) else { return false };
+        erasure.erases(PartitionId::new(source, self.index), self.offset, Some(self.key))
+            && self.is_in_reach(erasure, image)
+    }
+
+    /// Also finds a deleted topic, so that replicas erase the same before and after its deletion.
+    fn source_id(&self, erasure: &Erasure, image: &Image) -> Option<TopicId> {
+        if let Some(topic) = image.topic(&self.source) {
+            return Some(topic.id);
+        }
+        erasure.topics.iter().find(|(_, topic)| topic.name == self.source).map(|(id, _)| *id)
+    }
+
+    /// Whether the erasure includes the target, or would if the target had existed at its start.
+    /// Headers alone must not let an erasure remove records from somebody else's topic.
+    fn is_in_reach(&self, erasure: &Erasure, image: &Image) -> bool {
+        let Some(target) = image.topic_by_id(&self.target) else { return false };
+        // A stream cannot have gaps.
+        if target.config.is_store {
+            return false;
+        }
+
+        let source = self.source.as_str();
+        let is_default = target.name.as_str().strip_suffix(TOPIC_SUFFIX) == Some(source);
+        if is_default || erasure.topics.contains_key(&self.target) {
+            return true;
+        }
+
+        let Some(topic) = image.topic(&self.source) else { return false };
+        topic
+            .queues
+            .values()
+            .any(|queue| queue.settings.dead_letter_topic(source).is_ok_and(|it| it == target.name))
+    }
 }
 
 fn header<'a>(record: &'a Record, key: &str) -> Option<&'a str> {

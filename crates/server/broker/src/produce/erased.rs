@@ -5,6 +5,7 @@
 
 use quipu_metadata::Image;
 use quipu_metadata::erasures::dead_letters;
+use quipu_types::TopicId;
 use quipu_types::limits::BATCH_BYTES_MAX;
 use quipu_types::record::ValidatedBatch;
 
@@ -19,9 +20,11 @@ pub(super) fn may_be_in(image: &Image, section: &[u8]) -> bool {
 /// The batch to store instead of `batch`, if that has such dead letters.
 pub(super) fn remove(
     image: &Image,
+    topic: TopicId,
     batch: &ValidatedBatch,
 ) -> Result<Option<ValidatedBatch>, ProduceError> {
-    let rest = quipu_compression::erase(batch, |_, record| dead_letters::is_erased(image, record));
+    let rest =
+        quipu_compression::erase(batch, |_, record| dead_letters::is_erased(image, topic, record));
     let Some(mut rest) = rest.filter(|it| it.header().has_gaps()) else { return Ok(None) };
 
     // The producer may have compressed better.

@@ -90,13 +90,6 @@ struct UninspectedBatch {
     delays: Option<DelayCheck>,
 }
 
-impl UninspectedBatch {
-    /// The image whose erasures apply. None apply to a store, because a stream cannot have gaps.
-    fn erasing_image(&self) -> Option<&Image> {
-        if self.is_for_store { None } else { self.delays.as_ref().map(|check| &*check.image) }
-    }
-}
-
 impl Broker {
     /// Inspects the batches of a request, in order.
     ///
@@ -230,8 +223,8 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
             inspected = Err(error);
         }
 
-        if let (Ok(findings), Some(image)) = (&mut inspected, uninspected.erasing_image()) {
-            findings.may_have_erased = erased::may_be_in(image, section);
+        if let (Ok(findings), Some(target)) = (&mut inspected, &uninspected.delays) {
+            findings.may_have_erased = erased::may_be_in(&target.image, section);
         }
 
         let mut cost = section.len();
@@ -255,9 +248,9 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
 }
 
 fn remove_erased(uninspected: &UninspectedBatch, mut findings: Findings) -> Inspected {
-    if let Some(image) = uninspected.erasing_image() {
+    if let Some(target) = &uninspected.delays {
         let batch = findings.corrected.as_ref().unwrap_or(&uninspected.batch);
-        findings.without_erased = erased::remove(image, batch)?;
+        findings.without_erased = erased::remove(&target.image, target.topic.id, batch)?;
     }
     Ok(findings)
 }
