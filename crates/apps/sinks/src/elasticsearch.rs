@@ -21,13 +21,16 @@ use crate::attempts::{Attempts, EXHAUSTED, Fault};
 use crate::config::{DocumentId, ElasticsearchConfig};
 use crate::error::Cause;
 use crate::http::{self, Endpoint};
-use crate::source::{Source, event_id, next_batch};
+use crate::source::{PAUSE_MIN, Source, event_id, next_batch};
 
 /// Maximum size of a bulk response. It is large, because its errors may quote the documents of the
 /// request.
 const RESPONSE_BYTES_MAX: usize = 128 << 20;
 /// Maximum length of an `_id` in Elasticsearch. A longer one fails the whole bulk request.
 const ID_BYTES_MAX: usize = 512;
+/// No further batch is read while this many events, or [`DEFERRED_BYTES_MAX`], wait for a retry.
+const DEFERRED_MAX: usize = 4_096;
+const DEFERRED_BYTES_MAX: usize = 32 << 20;
 /// Errors with status 400 that the index causes, and not the event. The last is the shard limit.
 const INDEX_ERRORS: [&str; 3] =
     ["index_closed_exception", "invalid_index_name_exception", "validation_exception"];
@@ -40,8 +43,11 @@ pub(crate) struct Elasticsearch {
 }
 
 /// An event with its lines of a request.
-struct Action<'r> {
-    event: &'r Message,
+struct Action {
+    event: Message,
+    /// Counts the events in the order in which they were read.
+    sequence: u64,
+    due_at: Instant,
     index: String,
     id: String,
     lines: String,
@@ -116,26 +122,37 @@ impl Elasticsearch {
     }
 
     pub(crate) async fn run(&self, source: &Source, consumer: &mut Consumer) -> Result<()> {
+        let mut deferred = Vec::new();
+        let mut sequence = 0;
         while !source.stop.is_cancelled() {
-            let batch = next_batch(consumer).await?;
-            let mut actions = Vec::new();
-            for event in &batch {
-                if !source.selects(event) {
+            let batch = if is_full(&deferred) {
+                source.stop.run_until_cancelled(sleep(PAUSE_MIN)).await.ok_or(Error::Closed)?;
+                Vec::new()
+            } else {
+                next_batch(consumer).await?
+            };
+
+            let mut actions = take_due(&mut deferred);
+            for event in batch {
+                if !source.selects(&event) {
                     event.ack_later();
                     continue;
                 }
-                let Some(id) = self.id_of(event) else {
+                let Some(id) = self.id_of(&event) else {
                     let why = "the event has no key, which the setting `id: key` requires";
-                    source.reject(event, "no-key", why).await?;
+                    source.reject(&event, "no-key", why).await?;
                     event.ack_later();
                     continue;
                 };
-                let schemas = source.decoder.try_resolve(event).await?;
-                actions.push(self.action(event, id, &schemas));
+                let schemas = source.decoder.try_resolve(&event).await?;
+                actions.push(self.action(event, sequence, id, &schemas));
+                sequence += 1;
             }
 
-            self.deliver(source, actions).await?;
-            source.clear_failure();
+            self.deliver(source, actions, &mut deferred).await?;
+            if deferred.is_empty() {
+                source.clear_failure();
+            }
         }
         Ok(())
     }
@@ -149,7 +166,7 @@ impl Elasticsearch {
         Some(id)
     }
 
-    fn action<'r>(&self, event: &'r Message, id: String, schemas: &Resolved) -> Action<'r> {
+    fn action(&self, event: Message, sequence: u64, id: String, schemas: &Resolved) -> Action {
         let index = self.index.replace("{topic}", &event.topic).to_lowercase();
         let address = json!({"_index": index, "_id": id});
 
@@ -157,9 +174,9 @@ impl Elasticsearch {
         let lines = if self.id == DocumentId::Key && (event.value.is_none() || deletes_stream) {
             format!("{}\n", json!({"delete": address}))
         } else {
-            format!("{}\n{}\n", json!({"index": address}), Self::document(event, schemas))
+            format!("{}\n{}\n", json!({"index": address}), Self::document(&event, schemas))
         };
-        Action { event, index, id, lines }
+        Action { event, sequence, due_at: Instant::now(), index, id, lines }
     }
 
     fn document(event: &Record, schemas: &Resolved) -> String {
@@ -185,8 +202,13 @@ impl Elasticsearch {
         serde_json::to_string(&document).expect("a document can be serialized")
     }
 
-    /// Returns when each event is acknowledged, or is left to the next owner of its partition.
-    async fn deliver(&self, source: &Source, actions: Vec<Action<'_>>) -> Result<()> {
+    /// Returns when each event is acknowledged, deferred, or left to the next owner of its partition.
+    async fn deliver(
+        &self,
+        source: &Source,
+        actions: Vec<Action>,
+        deferred: &mut Vec<Action>,
+    ) -> Result<()> {
         // A stack, so the first half of a divided request is sent first.
         let mut requests = vec![actions];
         let mut is_retry = false;
@@ -202,7 +224,8 @@ impl Elasticsearch {
 
             let (why, retry_after) = match self.post(&actions).await {
                 Ok(BulkResult::Items(items)) => {
-                    let Some(why) = self.settle(source, &mut actions, items).await? else {
+                    let Some(why) = self.settle(source, &mut actions, items, deferred).await?
+                    else {
                         continue;
                     };
                     (why, Duration::ZERO)
@@ -214,7 +237,7 @@ impl Elasticsearch {
                 }
                 Ok(BulkResult::TooLarge) => {
                     let why = "the server returned 413; increase its http.max_content_length";
-                    source.reject(actions[0].event, "too-large", why).await?;
+                    source.reject(&actions[0].event, "too-large", why).await?;
                     actions[0].event.ack_later();
                     continue;
                 }
@@ -231,38 +254,44 @@ impl Elasticsearch {
         Ok(())
     }
 
-    /// Keeps only the actions that must be retried, and returns the error of one of them.
+    /// Keeps only the actions for which the whole sink must pause, and returns the error of one of them.
     async fn settle(
         &self,
         source: &Source,
-        actions: &mut Vec<Action<'_>>,
+        actions: &mut Vec<Action>,
         items: Vec<Item>,
+        deferred: &mut Vec<Action>,
     ) -> Result<Option<String>> {
         // All items have the same time, so one that is accepted shows that the index works.
         let now = Instant::now();
         let mut failure = None;
         for (action, item) in std::mem::take(actions).into_iter().zip(items) {
-            let event = action.event;
+            let event = &action.event;
             let position = origin(&event.topic, event.partition, event.offset);
             let Some(Outcome { status, error: ItemError { kind, reason } }) = item.failure() else {
                 self.attempts.lock().accept(&position, now);
                 // The retry of an earlier event would undo this one.
-                let replaced =
-                    actions.extract_if(.., |it| it.id == action.id && it.index == action.index);
-                for delivered in replaced.map(|it| it.event).chain([event]) {
-                    source.record_delivery(1);
-                    delivered.ack_later();
+                for waiting in [&mut *actions, &mut *deferred] {
+                    for replaced in waiting.extract_if(.., |it| action.replaces(it)) {
+                        source.record_delivery(1);
+                        replaced.event.ack_later();
+                    }
                 }
+                source.record_delivery(1);
+                event.ack_later();
                 continue;
             };
 
             let reason = reason.unwrap_or_default();
             let why = format!("cannot index {}: {status} {kind}: {reason:.300}", event.topic);
             // The other statuses concern a whole index or shard, even if others accept events.
-            let is_exhausted = Fault::of_status(status) == Fault::Failed
-                && status != 400
-                && self.attempts.lock().fail(&position, Fault::Failed, now).is_none();
-            if is_exhausted {
+            if Fault::of_status(status) == Fault::Failed && status != 400 {
+                let pause = self.attempts.lock().fail(&position, Fault::Failed, now);
+                if let Some(pause) = pause {
+                    source.record_failure(why, pause);
+                    deferred.push(Action { due_at: now + pause, ..action });
+                    continue;
+                }
                 source.reject(event, EXHAUSTED, &why).await?;
             } else if status == 400 && !INDEX_ERRORS.contains(&&*kind) {
                 source.reject(event, &kind, &reason).await?;
@@ -276,7 +305,7 @@ impl Elasticsearch {
         Ok(failure.filter(|_| !actions.is_empty()))
     }
 
-    async fn post(&self, actions: &[Action<'_>]) -> Result<BulkResult, String> {
+    async fn post(&self, actions: &[Action]) -> Result<BulkResult, String> {
         let body: String = actions.iter().map(|action| action.lines.as_str()).collect();
         let describe_error = |error| self.endpoint.describe_error(error);
         let request = self.endpoint.post("application/x-ndjson", body.into_bytes());
@@ -302,6 +331,28 @@ impl Elasticsearch {
             )),
         }
     }
+}
+
+impl Action {
+    fn replaces(&self, other: &Self) -> bool {
+        other.sequence < self.sequence && other.id == self.id && other.index == self.index
+    }
+}
+
+fn is_full(deferred: &[Action]) -> bool {
+    let bytes: usize = deferred.iter().map(|it| it.lines.len()).sum();
+    deferred.len() >= DEFERRED_MAX || bytes >= DEFERRED_BYTES_MAX
+}
+
+/// Removes the actions whose retry is due, and returns them in the order of their events.
+fn take_due(deferred: &mut Vec<Action>) -> Vec<Action> {
+    // The next owner may have indexed later events of the same keys.
+    deferred.retain(|it| !it.event.handle.is_leaving());
+
+    let now = Instant::now();
+    let mut due: Vec<_> = deferred.extract_if(.., |it| it.due_at <= now).collect();
+    due.sort_unstable_by_key(|it| it.sequence);
+    due
 }
 
 fn format_header(header: &RecordHeader) -> String {
@@ -333,8 +384,8 @@ fn key_id(key: &[u8]) -> String {
     format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, key)))
 }
 
-async fn drop_erased(source: &Source, actions: &mut Vec<Action<'_>>) -> Result<()> {
-    let held: Vec<_> = actions.iter().map(|action| Held::from(action.event)).collect();
+async fn drop_erased(source: &Source, actions: &mut Vec<Action>) -> Result<()> {
+    let held: Vec<_> = actions.iter().map(|action| Held::from(&action.event)).collect();
     let mut are_erased = source.skip_erased(&held).await?.into_iter();
     actions.retain(|_| are_erased.next() != Some(true));
     Ok(())
