@@ -8,6 +8,9 @@ use quipu_client::{End, ReaderBuilder, Result, Start};
 
 /// Beyond this count, the offsets are not worth the memory and the second read.
 const COUNT_MAX: u64 = 100_000;
+/// A window with this many events too many is halved instead of being read to its end. A window that
+/// has grown in a long gap can include the whole partition.
+const SURPLUS_MAX: u64 = 1_000;
 
 /// The start offsets that `Start::Last(count)` would have if it counted events.
 pub(super) async fn starts(reader: &ReaderBuilder, count: u64) -> Result<Vec<(u32, u64)>> {
@@ -29,16 +32,29 @@ async fn start_among(reader: &ReaderBuilder, mut unread: Range<u64>, count: u64)
     let mut start = unread.end;
     let mut missing = count;
     let mut window = count;
+    let mut is_halving = false;
     while missing > 0 && !unread.is_empty() {
+        if is_halving {
+            window = (unread.end - unread.start).div_ceil(2);
+        }
         let from = unread.end.saturating_sub(window).max(unread.start);
         let page = reader.clone().from(Start::Offset(from)).until(End::Offset(unread.end));
         let mut records = page.open().await?;
         let mut last = VecDeque::new();
-        while let Some(record) = records.next().await {
+        let mut surplus = 0;
+        while surplus < SURPLUS_MAX
+            && let Some(record) = records.next().await
+        {
             last.push_back(record?.offset);
             if last.len() as u64 > missing {
                 last.pop_front();
+                surplus += 1;
             }
+        }
+        if surplus == SURPLUS_MAX {
+            unread.start = from;
+            is_halving = true;
+            continue;
         }
 
         start = last.front().copied().unwrap_or(start);
