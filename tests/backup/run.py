@@ -159,11 +159,12 @@ class Drill(Cluster):
     def offsets(self, group: str) -> dict[int, int]:
         return {it["partition"]: it["committed"] for it in self.positions(group) if it["committed"] is not None}
 
-    def saved_offsets(self) -> dict[str, dict[int, int]]:
+    def saved_offsets(self, gap: int = 0) -> dict[str, dict[int, int]]:
         groups = {}
         for index, partition in enumerate(self.point[TOPIC]):
             for it in partition["positions"]:
-                groups.setdefault(it["group"], {})[index] = it["offset"]
+                skipped = gap if it["offset"] == partition["end"] else 0
+                groups.setdefault(it["group"], {})[index] = it["offset"] + skipped
         return groups
 
     def replace(self, size: int) -> None:
@@ -318,9 +319,10 @@ def a_gap_protects_bare_offsets(drill: Drill) -> None:
     in_files = drill.sink()
     send(signal.SIGSTOP, drill.worker, *drill.readers.values())
     drill.replace(3)
-    drill.restore()
+    gap = json.loads(drill.restore_with_code(0, "-o", "json").read("out"))["offset_gap"]
+    (drill.home / "restored").touch()
     drill.assert_checksums()
-    assert_equal({group: drill.offsets(group) for group in drill.saved_offsets()}, drill.saved_offsets())
+    assert_equal({group: drill.offsets(group) for group in drill.saved_offsets()}, drill.saved_offsets(gap))
     # These return while the gap is the end of the log.
     send(signal.SIGCONT, *(it for name, it in drill.readers.items() if name.endswith("-group")))
     assert_equal(drill.sink(), in_files)

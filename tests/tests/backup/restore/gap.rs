@@ -46,7 +46,7 @@ async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gap
         cluster.start_all()?;
         cluster.wait_healthy().await?;
         client = cluster.client().await?;
-        assert_eq!(positions(&client, "g").await?[0].1, 5);
+        assert_eq!(positions(&client, "g").await?[0].1, 5 + GAP);
         until("no lag in the gap", WAIT, async || {
             ensure!(client.admin().describe_group("idle").await?.partitions[0].lag == Some(0));
             Ok(())

@@ -87,11 +87,17 @@ impl Plan {
         for (topic, topic_id) in self.topics.iter().zip(topic_ids) {
             for (partition, saved) in (0..).zip(&topic.saved.partitions) {
                 for position in &saved.positions {
+                    // An idle group would otherwise seem to lose data when retention deletes the gap.
+                    let (offset, epoch) = if self.offset_gap > 0 && position.offset == saved.end {
+                        (saved.end.plus(self.offset_gap), saved.leader_epoch)
+                    } else {
+                        (position.offset, position.leader_epoch)
+                    };
                     groups.entry(&position.group).or_default().push(v1::CommitOffset {
                         topic_id: topic_id.clone(),
                         partition,
-                        offset: position.offset.get(),
-                        leader_epoch: position.leader_epoch.get(),
+                        offset: offset.get(),
+                        leader_epoch: epoch.get(),
                         metadata: position.metadata.clone(),
                     });
                 }
