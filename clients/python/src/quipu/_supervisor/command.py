@@ -1,6 +1,7 @@
 """The program of the supervisor."""
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -18,6 +19,9 @@ from . import application, monitoring
 from .child import Recipe
 from .options import Options, UsageError, default_processes, parse
 from .pool import Pool
+
+# The new objects that start a garbage collection. With Python's default, each receive causes many, which find nothing.
+GC_THRESHOLD = 50_000
 
 
 def main() -> int:
@@ -59,6 +63,7 @@ def run_handlers(options: Options) -> int:
     environment = dict(os.environ)
     bus = application.load(options.target, options.log_level)
     sources = select_sources(bus, options)
+    gc.set_threshold(GC_THRESHOLD)  # The children, which run the handlers, keep the application's setting.
 
     # The handlers of `quipu.compat.subscribe` expect one event at a time.
     is_serial = bus is application.compat_bus()
