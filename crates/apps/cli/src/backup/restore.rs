@@ -34,7 +34,9 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     drop(bar);
 
     print_plan(global, &plan)?;
-    let summary = format!("{} ({})", counted(plan.topics.len(), "topic"), bytes(plan.bytes()));
+    let topics = counted(plan.topics.len(), "topic");
+    let at_most = if plan.losses.is_empty() { "" } else { "at most " };
+    let summary = format!("{topics} ({at_most}{})", bytes(plan.bytes()));
     if args.dry_run {
         output::note("dry run: nothing was changed");
     } else {
@@ -267,6 +269,7 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
     if gap > 0 {
         let or_more = if plan.is_resumed { " or more" } else { "" };
         output::note(&format!("new events start at these offsets plus {gap}{or_more}"));
+        output::note("lags and backlogs include this gap until the restored events are read");
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");
     }
