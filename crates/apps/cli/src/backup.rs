@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::args::{BackupKey, BackupLocation, BackupVerb, Format, Global, KeepArgs};
 use crate::connect;
-use crate::exit::{Failure, INCOMPLETE};
+use crate::exit::{Failure, INCOMPLETE, NOT_FOUND};
 use crate::output::{self, counted};
 use crate::start_point::{self, time};
 pub(crate) use bar::Bar;
@@ -58,6 +58,34 @@ pub(crate) async fn open(
 ) -> Result<Repository> {
     let key = key::read(key)?;
     Ok(Repository::open(Vault::new(Objects::open(location).await?, key), cluster).await?)
+}
+
+/// Opens the backups of the erasing cluster, and warns about those of other clusters.
+pub(crate) async fn open_for_erasure(
+    location: &str,
+    cluster: Option<ClusterId>,
+    key: &BackupKey,
+) -> Result<Repository> {
+    let key = key::read(key)?;
+    let objects = Vault::new(Objects::open(location).await?, key);
+    let all = Repository::all(&objects).await?;
+    let own = match Repository::open(objects, cluster).await {
+        Err(Error::UnknownCluster { .. }) => {
+            let message = format!(
+                "{location} has only backups of other clusters, so nothing was changed; run \
+                 `quipu backup create` first, or omit --backup"
+            );
+            return Err(Failure::with_code(NOT_FOUND, message));
+        }
+        result => result?,
+    };
+
+    for other in all.iter().map(Repository::cluster).filter(|it| *it != own.cluster()) {
+        output::note(&format!(
+            "warning: the erasure does not apply to the backups of cluster {other} in {location}"
+        ));
+    }
+    Ok(own)
 }
 
 /// Parses `--at`.

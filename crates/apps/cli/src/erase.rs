@@ -91,7 +91,7 @@ async fn open_backups(
     let mut repositories = Vec::new();
     for location in &args.backup {
         let cluster = client.cluster_id().and_then(|id| id.parse().ok());
-        let repository = backup::open(location, cluster, &args.key).await?;
+        let repository = backup::open_for_erasure(location, cluster, &args.key).await?;
         repository.backups().await?;
         repositories.push((location.clone(), repository));
     }

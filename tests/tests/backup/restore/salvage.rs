@@ -67,6 +67,12 @@ async fn a_restore_that_met_damage_continues_without_exactly_those_offsets() -> 
         assert_eq!(job.record.offset, offset);
         queues.settle_one(job.receipt.ack()).await?;
     }
+
+    // The old cluster's backups are out of the reach of an erasure in the restored one.
+    let erase = "erase start --key a --topic jobs --backup b --dry-run";
+    expect(&operator, erase, 3, "omit --backup").await?;
+    expect(&operator, "backup create b", 0, "created backup").await?;
+    expect(&operator, erase, 0, "does not apply to the backups of cluster").await?;
     append(&client, 3).await
 }
 
