@@ -209,9 +209,10 @@ mod tests {
             if text.starts_with("sinks:") {
                 assert_eq!(quipu_sinks::Config::parse(text).err(), None, "{place}");
             }
+            let first_line = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
             let error = if text.starts_with("sinks:") {
                 None
-            } else if text.starts_with("- ") {
+            } else if first_line.starts_with("- ") {
                 quipu_workflow::rules::Rules::parse(text).err().map(|it| it.to_string())
             } else if text.lines().any(|line| line.starts_with("flow:")) {
                 quipu_workflow::Definition::parse(text).err().map(|it| it.to_string())
