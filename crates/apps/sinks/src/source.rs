@@ -14,7 +14,7 @@ use quipu_client::{
 };
 use quipu_events::AnyEvent;
 use quipu_insight::decode::Decoder;
-use quipu_types::dead_letters::origin;
+use quipu_types::dead_letters::{origin, parse_origin};
 use quipu_worker::{DeadLetterWriter, Failure, REDRIVE_ORIGIN, is_for_others, is_letter};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -267,12 +267,11 @@ fn content_bytes(record: &Record) -> usize {
 /// An event without an id gets its position and its timestamp. The position alone is used again
 /// after a restore, and the target would then take a new event for a duplicate.
 pub(crate) fn event_id(record: &Record) -> String {
-    let current_position = origin(&record.topic, record.partition, record.offset);
-    let position = record.header_text(REDRIVE_ORIGIN).unwrap_or(&current_position);
+    let position = first_position(record);
     // The fallback type lets a record without a type be read. If the record has no id either, the
     // event's id is its position.
     match AnyEvent::read(record, Some("untyped")) {
-        Ok(event) if event.meta().id.as_str() != position => {
+        Ok(event) if event.meta().id.as_str() != position.as_str() => {
             let id = event.meta().id.as_str();
             let source = event.meta().source.as_deref();
             let texts = [&*record.topic, source.unwrap_or_default(), id].map(str::as_bytes);
@@ -285,6 +284,17 @@ pub(crate) fn event_id(record: &Record) -> String {
             BASE64_URL_SAFE_NO_PAD.encode(hash.finish())
         }
         Ok(_) | Err(_) => format!("{position}-{}", record.happened_at().get()),
+    }
+}
+
+/// Where an event was before any redrive. Any publisher can set the header, so it must neither give
+/// an event the id of one in another topic, nor an id that is too long for the target.
+fn first_position(record: &Record) -> String {
+    match record.header_text(REDRIVE_ORIGIN).and_then(parse_origin) {
+        Some((topic, partition, offset)) if topic == &*record.topic => {
+            origin(topic, partition, offset)
+        }
+        Some(_) | None => origin(&record.topic, record.partition, record.offset),
     }
 }
 
@@ -307,6 +317,30 @@ mod tests {
             headers: headers.map(|(name, it)| RecordHeader::new(name, Some(it.into()))).into(),
             is_in_store: false,
         })
+    }
+
+    #[test]
+    fn an_origin_counts_only_as_a_position_in_the_same_topic() {
+        for (claimed, expected) in [
+            ("fees/1@5", "fees/1@5-0"),
+            ("fees/1@0000005", "fees/1@5-0"),
+            ("fines/1@5", "fees/0@9-0"),
+            ("any text", "fees/0@9-0"),
+        ] {
+            // An invalid envelope has no id of its own.
+            let headers = [("ce_specversion", "9"), ("ce_time", "x"), (REDRIVE_ORIGIN, claimed)];
+            let record = Record {
+                topic: "fees".into(),
+                partition: 0,
+                offset: 9,
+                timestamp: TimestampMs::new(0),
+                key: None,
+                value: Some("1".into()),
+                headers: headers.map(|(name, it)| RecordHeader::new(name, Some(it.into()))).into(),
+                is_in_store: false,
+            };
+            assert_eq!(event_id(&record), expected, "{claimed}");
+        }
     }
 
     #[test]
