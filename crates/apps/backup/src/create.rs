@@ -188,7 +188,13 @@ impl<'a> Run<'a> {
     async fn inherit(&self) -> Result<Inheritance> {
         let Copier { repository, manifest, .. } = &self.copier;
         let backups = repository.backups().await?;
-        let base_file = match self.find_base(&backups).await? {
+        let bases = self.find_bases(&backups).await?;
+        // The time comes from the content, because any writer can add a file with a later name.
+        let newest_backup =
+            bases.iter().find(|it| it.folder == Folder::Backups).map(|it| it.manifest.taken_at);
+
+        let newest_base = bases.into_iter().max_by_key(|it| it.manifest.taken_at);
+        let base_file = match newest_base {
             Some(base) => {
                 *manifest.lock() = base.manifest;
                 Some((base.folder, base.name))
@@ -225,11 +231,11 @@ impl<'a> Run<'a> {
                 partition.discard(|object| inventory.problem(id, object).is_some());
             }
         }
-        Ok(Inheritance::Done { newest_backup: backups.last().copied() })
+        Ok(Inheritance::Done { newest_backup })
     }
 
-    /// The newest readable manifest, or the last progress file if its backup point is later.
-    async fn find_base(&self, backups: &[TimestampMs]) -> Result<Option<Base>> {
+    /// The last readable progress file, and the newest readable manifest.
+    async fn find_bases(&self, backups: &[TimestampMs]) -> Result<Vec<Base>> {
         let Copier { repository, observer, .. } = &self.copier;
         let mut runs = Vec::from_iter(repository.list(Folder::Unfinished).await?);
         runs.sort_by_key(|(_, entry)| entry.modified);
@@ -252,7 +258,7 @@ impl<'a> Run<'a> {
                 }
             }
         }
-        Ok(candidates.into_iter().max_by_key(|base| base.manifest.taken_at))
+        Ok(candidates)
     }
 
     async fn copy(&self, mut point: Point, view: &impl View) -> Result<()> {

@@ -26,17 +26,16 @@ impl Repository {
     pub(crate) async fn check_latest(&self) -> Result<()> {
         // A mark is written after its manifest, so it must be listed before it.
         let marks = self.list(Folder::Latest).await?;
-        let Some(marked) = marks.keys().filter_map(|name| time_in(name)).max() else {
-            return Ok(());
-        };
-        if self.backups().await?.last().is_some_and(|newest| *newest >= marked) {
-            return Ok(());
-        }
+        let newest = self.backups().await?.last().copied();
 
-        let name = backup_name(marked);
-        Err(Error::MissingManifest {
-            url: self.url(Folder::Backups, &name),
-            mark: self.url(Folder::Latest, &name),
-        })
+        for name in marks.into_keys().rev() {
+            if time_in(&name) > newest && self.has_mark(Folder::Latest, &name).await? {
+                return Err(Error::MissingManifest {
+                    url: self.url(Folder::Backups, &name),
+                    mark: self.url(Folder::Latest, &name),
+                });
+            }
+        }
+        Ok(())
     }
 }

@@ -215,12 +215,29 @@ impl Repository {
     /// Reads a file of compressed JSON.
     async fn read_document(&self, folder: Folder, name: &str) -> Result<Bytes> {
         let result = self.objects.get(&self.path(folder, name), DOCUMENT_BYTES_MAX as u64).await;
-        let Err(Error::NotAuthentic { url }) = result else { return result };
-        let why = NOT_AUTHENTIC.to_owned();
+        let why = match &result {
+            Err(Error::NotAuthentic { .. }) => NOT_AUTHENTIC.to_owned(),
+            Err(error) if error.is_too_large() => {
+                format!("it has more than {DOCUMENT_BYTES_MAX} bytes")
+            }
+            Ok(_) | Err(_) => return result,
+        };
+
+        let url = self.url(folder, name);
         if folder == Folder::Erasures {
             return Err(Error::DamagedErasure { url, why });
         }
         Err(Error::DamagedManifest { url, why })
+    }
+
+    /// Whether a mark exists, and was written with the key. Any writer can add a file of its name.
+    pub(crate) async fn has_mark(&self, folder: Folder, name: &str) -> Result<bool> {
+        match self.objects.get(&self.path(folder, name), 0).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotAuthentic { .. }) => Ok(false),
+            Err(error) if error.is_not_found() || error.is_too_large() => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Encodes a document immediately, so that the caller need not hold a lock while it is written.

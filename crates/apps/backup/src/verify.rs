@@ -106,7 +106,7 @@ impl Repository {
         manifest: &Manifest,
         observer: &dyn Observer,
     ) -> Result<Vec<Damage>> {
-        let marks = self.list(Folder::Damaged).await?;
+        let marks = self.damage_marks().await?;
         let mut reads = stream::iter(manifest.objects())
             .map(|(topic, id, object)| async move {
                 let outcome = read_object(self, id, object).await.map(drop);
@@ -169,8 +169,19 @@ impl Repository {
     }
 
     pub(crate) async fn inventory(&self) -> Result<Inventory> {
-        let marks = self.list(Folder::Damaged).await?;
+        let marks = self.damage_marks().await?;
         Ok(Inventory { data: self.list(Folder::Data).await?, marks })
+    }
+
+    /// Omits forged marks, with which a prune would take the last good backup for a damaged one.
+    async fn damage_marks(&self) -> Result<BTreeMap<String, Entry>> {
+        let mut marks = BTreeMap::new();
+        for (name, entry) in self.list(Folder::Damaged).await? {
+            if self.has_mark(Folder::Damaged, &name).await? {
+                marks.insert(name, entry);
+            }
+        }
+        Ok(marks)
     }
 
     pub(crate) fn damage_in(&self, manifest: &Manifest, inventory: &Inventory) -> Vec<Damage> {

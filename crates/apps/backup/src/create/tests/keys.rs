@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -93,6 +94,12 @@ async fn attack_last(repository: &Repository, folder: Folder, attack: Attack) ->
     (file, intact)
 }
 
+/// Writes a sparse file of zeros.
+fn forge(file: &str, bytes: u64) {
+    fs::create_dir_all(Path::new(file).parent().unwrap()).unwrap();
+    fs::File::create(file).unwrap().set_len(bytes).unwrap();
+}
+
 /// Reads all that a restore of any backup reads, and the progress files of a run.
 async fn read_all(repository: &Repository, progress_files: &[String]) -> Result<()> {
     repository.choose(None).await?;
@@ -143,6 +150,37 @@ async fn after_the_loss_of_the_newest_manifest_an_earlier_backup_can_be_chosen()
     assert_eq!(repository.choose(Some(backups[1])).await.unwrap(), backups[1]);
     let next = bench.create().await.taken_at;
     assert_eq!(repository.choose(None).await.unwrap(), next);
+}
+
+#[tokio::test]
+async fn forged_marks_have_no_effect() {
+    let bench = history().await;
+    let repository = &bench.repository;
+    let mut marks = vec![repository.url(Folder::Latest, "2999-01-01T00-00-00.000Z")];
+    for name in repository.list(Folder::Data).await.unwrap().keys() {
+        marks.push(repository.url(Folder::Damaged, name));
+    }
+
+    for bytes in [0, 1_000] {
+        for mark in &marks {
+            forge(mark, bytes);
+        }
+        bench.check().await;
+        bench.prune(0).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn forged_manifests_neither_stop_nor_date_the_next_backup() {
+    let bench = history().await;
+    for bytes in [0, 2 << 30] {
+        forge(&bench.repository.url(Folder::Backups, "9999-12-30T22-00-00.000Z"), bytes);
+        forge(&bench.repository.url(Folder::Unfinished, "forged"), bytes);
+
+        let created = bench.create().await;
+
+        assert_eq!(created.taken_at.get(), bench.cluster.borrow().now, "{bytes} bytes");
+    }
 }
 
 #[tokio::test]
