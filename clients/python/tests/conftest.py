@@ -1,12 +1,17 @@
 """Three nodes that require TLS and a token. The tests share them, each with its own topics."""
 
+import json
 import os
+import shutil
 import sys
+from urllib.parse import quote
+from urllib.request import ProxyHandler, build_opener
 
 import postgresql
 import pytest
 from cluster import Cluster
 from node import Fixture, Process, until
+from prometheus_client import start_http_server
 
 from quipu import Bus
 from quipu._calls.http import Node
@@ -110,3 +115,30 @@ def bus(cluster):
 def api(cluster):
     """The blocking form of `Nodes.request`."""
     return lambda method, path, **options: drive(Nodes("test").request(method, path, Deadline(60), **options))
+
+
+@pytest.fixture
+def prometheus(cluster):
+    """A function that queries a Prometheus, which scrapes this process and the nodes."""
+    if not shutil.which("prometheus"):
+        pytest.skip("Prometheus is not installed")
+    server, _ = start_http_server(0, "127.0.0.1")
+    targets = [f"127.0.0.1:{server.server_port}", *(it["metrics"] for it in cluster.listeners.values())]
+    job = {"job_name": "all", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
+    (cluster.home / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
+    address = cluster.reserve_address()
+    process = cluster.start(
+        ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
+    )
+    until("Prometheus", lambda: process.assert_running() or "ready to receive" in process.read("err"))
+
+    def query(expression, service):
+        with build_opener(ProxyHandler({})).open(
+            f"http://{address}/api/v1/query?query={quote(expression)}"
+        ) as response:
+            series = json.load(response)["data"]["result"]
+        return [float(it["value"][1]) for it in series if it["metric"].get("service") == service]
+
+    yield query
+    server.shutdown()
+    server.server_close()

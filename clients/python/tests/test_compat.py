@@ -2,8 +2,6 @@
 
 import ast
 import asyncio
-import json
-import shutil
 import sys
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -11,14 +9,10 @@ from datetime import datetime
 from enum import Enum
 from itertools import islice
 from pathlib import Path
-from urllib.parse import quote
-from urllib.request import urlopen
 from uuid import uuid4
 
-import install
 import pytest
 from node import ROOT, until
-from prometheus_client import start_http_server
 
 import quipu
 from quipu import compat
@@ -246,31 +240,6 @@ def test_a_start_runs_the_registered_actions_and_their_compensations(cluster):
 
     asyncio.run(main())
     assert calls == [{"ward": "east", "bed": "east-1"}, {"bed": "east-1"}]
-
-
-@pytest.fixture
-def prometheus(cluster):
-    """A function that queries a Prometheus, which scrapes this process and the nodes."""
-    if not shutil.which("prometheus"):
-        install.debian("prometheus")
-    server, _ = start_http_server(0, "127.0.0.1")
-    targets = [f"127.0.0.1:{server.server_port}", *(it["metrics"] for it in cluster.listeners.values())]
-    job = {"job_name": "all", "scrape_interval": "1s", "static_configs": [{"targets": targets}]}
-    (cluster.home / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
-    address = cluster.reserve_address()
-    process = cluster.start(
-        ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
-    )
-    until("Prometheus", lambda: process.assert_running() or "ready to receive" in process.read("err"))
-
-    def query(expression, service):
-        with urlopen(f"http://{address}/api/v1/query?query={quote(expression)}") as response:
-            series = json.load(response)["data"]["result"]
-        return [float(it["value"][1]) for it in series if it["metric"].get("service") == service]
-
-    yield query
-    server.shutdown()
-    server.server_close()
 
 
 QUERIES = [

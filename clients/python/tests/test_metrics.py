@@ -1,16 +1,12 @@
 """The metrics of a service, as Prometheus sees them."""
 
-import json
 import re
-import shutil
 import subprocess
 import sys
-from urllib.parse import urlencode
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from node import ROOT, until
-from prometheus_client import REGISTRY, Counter, start_http_server
+from prometheus_client import REGISTRY, Counter
 
 import quipu
 from quipu import _metrics
@@ -97,31 +93,6 @@ def test_every_metric_counts_its_events_once(cluster, topic):
     }
 
 
-@pytest.fixture
-def prometheus(cluster):
-    """Scrapes this process and the nodes. Yields a function that returns the services in the result of a query."""
-    if not shutil.which("prometheus"):
-        pytest.skip("Prometheus is not installed")
-    server, _ = start_http_server(0, "127.0.0.1")
-    targets = [f"127.0.0.1:{server.server_port}", *(it["metrics"] for it in cluster.listeners.values())]
-    job = {"job_name": "all", "scrape_interval": "2s", "static_configs": [{"targets": targets}]}
-    (cluster.home / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
-
-    address = cluster.reserve_address()
-    flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
-    process = cluster.start(["prometheus", *flags])
-    until("Prometheus", lambda: "ready to receive" in process.read("err"))
-
-    def services(query):
-        url = f"http://{address}/api/v1/query?{urlencode({'query': query})}"
-        with build_opener(ProxyHandler({})).open(url) as response:
-            return [it["metric"].get("service") for it in json.load(response)["data"]["result"]]
-
-    yield services
-    server.shutdown()
-    server.server_close()
-
-
 def test_the_usual_queries_return_data_for_a_service_without_failures(topic, prometheus):
     bus = quipu.Bus("metered")
     quipu.CircuitBreaker("bank", service="metered")
@@ -133,4 +104,4 @@ def test_the_usual_queries_return_data_for_a_service_without_failures(topic, pro
     with bus.running():
         bus.publish(120, topic=topic)
         for query in QUERIES:
-            until(query, lambda: "metered" in prometheus(query))
+            until(query, lambda: prometheus(query, "metered"))
