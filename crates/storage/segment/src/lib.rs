@@ -21,6 +21,7 @@
 mod active;
 mod batches;
 mod compaction;
+mod comparison;
 mod config;
 mod contents;
 mod erasure;
@@ -47,8 +48,9 @@ mod view;
 mod window;
 
 pub use compaction::{CompactionReport, CompactionRule, IsAborted};
+pub use comparison::without_trimmed;
 pub use config::Config;
-pub use erasure::{Eraser, Matches, without_trimmed};
+pub use erasure::{Eraser, Matches};
 pub use error::{Corruption, Defect, FileFailure, Location, OpenError, ReadError, WriteError};
 pub use extent::Extent;
 pub use handover::HandoverError;

@@ -10,7 +10,7 @@ use quipu_types::{Offset, TimestampMs, limits};
 
 use crate::active::Active;
 use crate::batches::Batches;
-use crate::erasure::without_trimmed;
+use crate::comparison::without_trimmed;
 use crate::error::{Corruption, Defect, FileFailure, ReadError};
 use crate::index::SparseIndex;
 use crate::scan;
