@@ -110,7 +110,10 @@ impl Attempts {
 
         let others = u32::try_from(self.histories.len()).unwrap_or(u32::MAX);
         let pause = (others * RETRY_SPACING).clamp(history.pause, EVENT_PAUSE_MAX);
-        history.pause = EVENT_PAUSE_MAX.min(2 * history.pause);
+        // A busy target pauses the whole sink, and that pause grows by itself.
+        if fault != Fault::Busy {
+            history.pause = EVENT_PAUSE_MAX.min(2 * history.pause);
+        }
         history.failed_at = now;
         self.histories.insert(position.to_owned(), history);
         Some(pause)
@@ -178,6 +181,16 @@ mod tests {
             assert_eq!(dead_letters(&mut attempts, status, start + 11 * SECOND, 1), 0);
             assert_eq!(dead_letters(&mut attempts, status, start + 12 * SECOND, 1), expected);
         }
+    }
+
+    #[test]
+    fn a_busy_target_does_not_lengthen_the_pauses_of_an_event() {
+        let mut attempts = Attempts::new(None);
+        let faults = [Fault::Busy, Fault::Busy, Fault::Failed, Fault::Failed];
+
+        let pauses = faults.map(|fault| attempts.fail("fees/0@0", fault, Instant::now()).unwrap());
+
+        assert_eq!(pauses, [SECOND, SECOND, SECOND, 2 * SECOND]);
     }
 
     #[test]
