@@ -67,6 +67,8 @@ impl Error {
             (ErrorKind::Unavailable, "check the network, AWS_ENDPOINT_URL and AWS_REGION")
         } else if let Some(cause) = chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
             classify_io(cause.kind())
+        } else if chain().any(|cause| cause.is::<object_store::path::Error>()) {
+            (ErrorKind::Other, "Quipu writes no such name; remove or rename that file")
         } else {
             classify_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
         };
