@@ -265,7 +265,9 @@ impl PartitionModel {
                     );
                     return Err(Stop::Violation(extra));
                 };
-                check(stored == *bytes, || {
+                // A replica erases the records below the log start at a time of its choice.
+                let retained = |batch| quipu_segment::without_trimmed(batch, found.log_start());
+                check(retained(stored) == retained(bytes.clone()), || {
                     format!(
                         "the batch at offsets {base} to {end} of partition {id} differs from the \
                          model"
