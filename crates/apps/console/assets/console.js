@@ -6,6 +6,7 @@
 //   data-url      the address that shows the current state again
 //   data-panel    open this link in the side panel; data-dialog opens it as a dialog
 //   data-filter   apply this form while the viewer types; data-submit, when a choice changes
+//   data-pick     a row's check box, whose value goes to the dialogs of the buttons in .picked
 "use strict";
 
 const one = (selector, root = document) => root.querySelector(selector);
@@ -47,7 +48,7 @@ function morph(element, content) {
     morphStyle: "innerHTML",
     ignoreActiveValue: true,
     callbacks: {
-      beforeAttributeUpdated: (name) => name !== "open",
+      beforeAttributeUpdated: (name, it) => name !== "open" && !(name === "checked" && it.matches("[data-pick]")),
       beforeNodeMorphed(old, fresh) {
         // A form keeps what is typed in all its fields.
         if (old.hasAttribute?.("data-keep")) return false;
@@ -60,6 +61,7 @@ function morph(element, content) {
     },
   });
   markOpen();
+  countPicks();
 }
 
 const due = new WeakMap();
@@ -152,8 +154,30 @@ onClick("a.add", (link) => {
 });
 
 on("click", "tbody tr", (row, event) => {
-  if (!event.target.closest("a, button") && !isReading(row)) one("td:first-child a", row)?.click();
+  if (!event.target.closest("a, button, .pick") && !isReading(row)) one("td:first-child a, .pick + td a", row)?.click();
 });
+
+// Check boxes on rows
+
+const picked = (scope) => all("[data-pick]:checked", scope);
+function countPicks() {
+  for (const scope of all(".picks")) {
+    const [count, shown] = [picked(scope).length, all("[data-pick]", scope).length];
+    Object.assign(one("[data-pick-all]", scope), { checked: count > 0 && count === shown, indeterminate: count > 0 && count < shown });
+    one("[data-pick-count]", scope).textContent = `${count} selected`;
+  }
+}
+on("change", ".picks", (scope, { target }) => {
+  if (target.matches("[data-pick-all]")) all("[data-pick]", scope).forEach((box) => (box.checked = target.checked));
+  countPicks();
+});
+
+// A selection can be too long for an address. Without a step, a POST changes nothing.
+function loadPicked(link) {
+  const body = new URLSearchParams(link.search);
+  for (const box of picked(link.closest(".picks"))) body.append("pick", box.value);
+  return body.has("pick") && load(link.pathname, { method: "POST", body });
+}
 
 // Changes
 
@@ -172,7 +196,7 @@ async function showChange(form) {
 }
 
 onClick("a[data-dialog]", async (link) => {
-  const body = await load(link.href);
+  const body = await (link.closest(".picked") ? loadPicked(link) : load(link.href));
   if (!body) return;
   dialog.lastChild.replaceChildren(one("#change, #problem", body));
   addressBefore = location.href;
@@ -239,7 +263,7 @@ document.addEventListener("keydown", (event) => {
   if (dialog.open) return;
   if ((key === "/" && isPlain) || (key === "k" && hasModifier)) one("input", search).focus();
   else if (search.contains(target) && ["ArrowDown", "ArrowUp"].includes(key)) move(all("input, a", search), key === "ArrowUp" ? -1 : 1);
-  else if (isPlain && ["j", "k"].includes(key)) move(all("td:first-child", main).flatMap((it) => one("a", it) ?? []), key === "k" ? -1 : 1);
+  else if (isPlain && ["j", "k"].includes(key)) move(all("td:first-child, .pick + td", main).flatMap((it) => one("a", it) ?? []), key === "k" ? -1 : 1);
   else if (key === "Escape" && one(".menu[open]")) one(".menu").open = false;
   else if (key === "Escape") isPlain && !search.contains(target) ? open(null) : target.blur();
   else return;

@@ -15,6 +15,7 @@ mod login;
 mod oidc;
 mod pages;
 mod parts;
+mod picks;
 mod routes;
 mod selection;
 mod shown;
