@@ -48,7 +48,7 @@ function morph(element, content) {
     morphStyle: "innerHTML",
     ignoreActiveValue: true,
     callbacks: {
-      beforeAttributeUpdated: (name, it) => name !== "open" && !(name === "checked" && it.matches("[data-pick]")),
+      beforeAttributeUpdated: (name, it) => !["open", "data-cards"].includes(name) && !(name === "checked" && it.matches("[data-pick]")),
       beforeNodeMorphed(old, fresh) {
         // A form keeps what is typed in all its fields.
         if (old.hasAttribute?.("data-keep")) return false;
@@ -126,6 +126,30 @@ async function follow(results) {
   }
 }
 
+// Tables become cards where their columns do not fit. That depends on the columns, so no media query can decide it.
+
+const phone = matchMedia("(width < 700px)");
+const [NAME_WIDTH_MIN, COLUMN_WIDTH_MIN] = [112, 64];
+
+function isSqueezed(table) {
+  if (table.offsetWidth > table.parentElement.clientWidth + 1) return true;
+  if (getComputedStyle(table).tableLayout !== "fixed") return false;
+  const heads = all("th:not(.pick, .s)", table).filter((it) => it.getClientRects().length);
+  return heads.some((it) => it.offsetWidth < (it.matches(".title") ? NAME_WIDTH_MIN : COLUMN_WIDTH_MIN));
+}
+
+function fitTables() {
+  for (const table of all("table")) {
+    // Measuring shortens the page and may scroll it, so cards stay until their width changes.
+    const width = String(table.parentElement.clientWidth);
+    if (table.dataset.cards === width) continue;
+    delete table.dataset.cards;
+    if (phone.matches || isSqueezed(table)) table.dataset.cards = width;
+  }
+}
+addEventListener("resize", fitTables);
+new MutationObserver(fitTables).observe(document.body, { subtree: true, childList: true, attributeFilter: ["hidden", "open"] });
+
 // The side panel
 
 const opened = () => new URLSearchParams(location.search).get("open");
@@ -154,7 +178,7 @@ onClick("a.add", (link) => {
 });
 
 on("click", "tbody tr", (row, event) => {
-  if (!event.target.closest("a, button, .pick") && !isReading(row)) one("td:first-child a, .pick + td a", row)?.click();
+  if (!event.target.closest("a, button, summary, .pick, [data-tip]") && !isReading(row)) one("td.title a", row)?.click();
 });
 
 // Check boxes on rows
@@ -260,10 +284,10 @@ document.addEventListener("keydown", (event) => {
   const { key, target } = event;
   const hasModifier = event.ctrlKey || event.metaKey || event.altKey;
   const isPlain = !hasModifier && !target.matches("input, textarea, select");
-  if (dialog.open) return;
+  if (dialog.open || one(".sidebar:popover-open")) return;
   if ((key === "/" && isPlain) || (key === "k" && hasModifier)) one("input", search).focus();
   else if (search.contains(target) && ["ArrowDown", "ArrowUp"].includes(key)) move(all("input, a", search), key === "ArrowUp" ? -1 : 1);
-  else if (isPlain && ["j", "k"].includes(key)) move(all("td:first-child, .pick + td", main).flatMap((it) => one("a", it) ?? []), key === "k" ? -1 : 1);
+  else if (isPlain && ["j", "k"].includes(key)) move(all("td.title", main).flatMap((it) => one("a", it) ?? []), key === "k" ? -1 : 1);
   else if (key === "Escape" && one(".menu[open]")) one(".menu").open = false;
   else if (key === "Escape") isPlain && !search.contains(target) ? open(null) : target.blur();
   else return;
@@ -317,6 +341,9 @@ function explain(_, event) {
 }
 on("pointerover", "html", explain);
 on("focusin", "html", explain);
+// A touch shows a tip too. The tip follows the finger along a chart, and scrolling hides it.
+on("pointerdown", ".chart, .bars", (_, { target, pointerId }) => target.hasPointerCapture(pointerId) && target.releasePointerCapture(pointerId));
+on("pointercancel", "html", () => tip.hidePopover());
 
 onClick("[data-copy]", (button) => {
   // `navigator.clipboard` exists only with TLS and on localhost.
@@ -330,6 +357,7 @@ onClick("[data-copy]", (button) => {
 // Start
 
 showTimes(document);
+fitTables();
 const [results, at] = [one("#results"), opened()];
 if (results?.dataset.url) history.replaceState(null, "", results.dataset.url);
 if (results) follow(results);

@@ -134,8 +134,11 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
     let sections = SECTIONS.iter().filter(|(_, path, _)| may_inspect || *path != "/nodes");
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
-        nav.sidebar aria-label="Sections" {
+        nav #sections .sidebar popover aria-label="Sections" {
             (brand())
+            button.close type="button" popovertarget="sections" aria-label="Close the menu" {
+                (icon("close"))
+            }
             @for (label, path, icon_name) in sections {
                 a href=(path) aria-current=[(path[1..] == *section).then_some("page")] {
                     (icon(icon_name))
@@ -163,6 +166,9 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
             }
         }
         header.top {
+            button #menu .button type="button" popovertarget="sections" aria-label="Menu" {
+                (icon("menu"))
+            }
             form #search .field role="search" action="/search" {
                 (icon("search"))
                 input

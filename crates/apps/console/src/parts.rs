@@ -17,6 +17,8 @@ use crate::viewer::Viewer;
 
 /// The rows of a list that one page shows.
 pub(crate) const ROWS: usize = 50;
+/// Every cell repeats its column's label, which may be the name of a field in a record.
+const LABEL_CHARS_MAX: usize = 40;
 
 /// The cells of a row, from anything that can be rendered.
 macro_rules! row {
@@ -101,6 +103,8 @@ pub(crate) fn command(command_line: &str) -> Markup {
 }
 
 /// A table with columns that are given as `LABEL|CLASSES`. A click on a row follows its first link.
+///
+/// Where the columns do not fit, each row is a card. Its title is the first cell after a check box.
 pub(crate) fn table(
     label: &str,
     columns: &[&str],
@@ -123,26 +127,43 @@ pub(crate) fn table_with(
         let PreEscaped(first_cell) = &cells[0];
         BuildHasherDefault::<DefaultHasher>::new().hash_one((label, first_cell))
     };
+
+    let title_index = columns.iter().take_while(|(_, class)| *class == "pick").count();
+    let labels = Vec::from_iter(columns.iter().map(|(head, _)| plain_text(head)));
+    // A name explains itself, but a number does not.
+    let needs_label = |index: usize, cell: &Markup| {
+        index > title_index || plain_text(cell).parse::<u64>().is_ok()
+    };
+
     html! {
         table aria-label=(label) {
             thead {
                 tr {
-                    @for (head, class) in columns {
-                        th class=(class) scope="col" { (head) }
+                    @for (index, (head, class)) in columns.iter().enumerate() {
+                        th.(class).title[index == title_index] scope="col" { (head) }
                     }
                 }
             }
             tbody {
                 @for cells in rows {
                     tr id={ "r" (id(&cells)) } {
-                        @for (cell, (_, class)) in cells.iter().zip(columns) {
-                            td class=(class) { (cell) }
+                        @for (index, (cell, (_, class))) in cells.iter().zip(columns).enumerate() {
+                            @let label = needs_label(index, cell).then_some(&labels[index]);
+                            td.(class).title[index == title_index] data-label=[label] { (cell) }
                         }
                     }
                 }
             }
         }
     }
+}
+
+/// The start of the text that a browser shows for `markup`.
+fn plain_text(markup: &Markup) -> String {
+    // Tags and text alternate, because all other angle brackets are escaped.
+    let escaped: String = markup.0.split(['<', '>']).step_by(2).collect();
+    let text = escaped.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"");
+    shown::cut(&text.replace("&amp;", "&"), LABEL_CHARS_MAX)
 }
 
 pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Markup {
@@ -308,4 +329,27 @@ pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_have_the_text_of_their_head_as_a_label_except_for_names() {
+        let hostile = html! { a href="/" { "\"><b>&" } };
+        let columns = [(html! { "Select" }, "pick"), (html! { "Node" }, "s"), (hostile, "num")];
+        let rows = vec![row!["", "west", 7], row!["", 3, 8]];
+
+        let table = table_with("Nodes", &columns, rows).into_string();
+
+        for cell in [
+            r#"<td class="pick"></td>"#,
+            r#"<td class="s title">west</td>"#,
+            r#"<td class="s title" data-label="Node">3</td>"#,
+            r#"<td class="num" data-label="&quot;&gt;&lt;b&gt;&amp;">7</td>"#,
+        ] {
+            assert!(table.contains(cell), "no {cell} in {table}");
+        }
+    }
 }

@@ -212,6 +212,8 @@ impl Graph {
                 p.muted {
                     span { (types.join(", ")) }
                 }
+                (neighbours("From", &self.publishes, name))
+                (neighbours("To", &self.handles, name))
             }
         }
     }
@@ -306,6 +308,24 @@ impl Graph {
     }
 }
 
+/// The services on one side of a topic. A phone shows them instead of the lines.
+fn neighbours(label: &str, edges: &BTreeSet<Edge>, topic: &str) -> Markup {
+    let edges = edges.iter().filter(|edge| edge.topic == topic);
+    let mut services = Vec::from_iter(edges.map(|edge| edge.service.as_str()));
+    let omitted = services.len().saturating_sub(ENTRIES_MAX);
+    services.truncate(ENTRIES_MAX);
+
+    html! {
+        @if !services.is_empty() {
+            div.neighbours {
+                span.muted { (label) " " }
+                (services.join(", "))
+                @if omitted > 0 { ", and " (shown::number(omitted)) " more" }
+            }
+        }
+    }
+}
+
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let graph = Graph::load(viewer).await?;
     let centre = viewer.text("service");
@@ -347,8 +367,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
         }
         p.progress {
-            "Wider lines carry more events. Click a service to centre it. "
-            "Services report their own names, and Kafka and HTTP producers are unknown."
+            span {
+                span.about-edges { "Wider lines carry more events. " }
+                "Select a service to centre it. "
+                "Services report their own names, and Kafka and HTTP producers are unknown."
+            }
         }
     };
     Reply::page(title, Refresh::MODERATE, body)
