@@ -51,7 +51,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let delete_needs = [format!("forget:{name}")];
     let buttons = html! {
         (viewer.button("Delete", Style::Plain, &url.join("delete"), &delete_needs).await)
-        (viewer.button("Reset", Style::Primary, &url.join("reset"), &reset_needs).await)
+        (viewer.button("Reset", Style::Plain, &url.join("reset"), &reset_needs).await)
     };
 
     let command = format!("quipu group describe {}", shown::quoted(name));

@@ -116,7 +116,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let delete_needs = [format!("forget:{name}")];
     let buttons = html! {
         (viewer.button("Delete", Style::Plain, &url("delete"), &delete_needs).await)
-        (viewer.button("Reset", Style::Primary, &url("reset"), &reset_needs).await)
+        (viewer.button("Reset", Style::Plain, &url("reset"), &reset_needs).await)
     };
 
     let mut partitions = Vec::from_iter(&queue.partitions);
