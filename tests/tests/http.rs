@@ -114,6 +114,8 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
     options.settings.push("storage.retention-interval=300ms".to_owned());
     options.settings.push("storage.checkpoint-interval=1s".to_owned());
     let mut cluster = Cluster::prepare(options)?;
+    cluster.node(2).set_flag("console.name=<Staging>");
+    cluster.node(2).set_flag("console.color=purple");
     cluster.node(3).set_flag("console.read-only=true");
     cluster.node(3).set_flag("http.url=https://ops.example/quipu");
     let plain = Plain::start(cluster, Vec::new()).await?;
@@ -121,6 +123,7 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         plain;
         the_trace_and_the_map_equal_the_command_and_the_catalogue
         figures_equal_those_of_the_command
+        the_title_the_header_and_a_dialog_name_the_cluster
         paging_and_searching_yield_each_record_once
         every_route_checks_host_and_origin_and_follows_the_settings
         a_replay_copies_the_previewed_records

@@ -58,6 +58,17 @@ pub(super) async fn the_trace_and_the_map_equal_the_command_and_the_catalogue(
     .await
 }
 
+pub(super) async fn the_title_the_header_and_a_dialog_name_the_cluster(
+    plain: &Plain,
+) -> Result<()> {
+    let named = plain.at(2).get("/create-topic").await?.is(200, "On the cluster <Staging>")?;
+    ensure!(named.text().starts_with("<Staging> · "), "{named}");
+    ensure!(named.text().matches("<Staging>").count() == 3, "{named}");
+    ensure!(named.attributes("data-color") == ["purple"], "{named}");
+
+    plain.at(1).get("/create-topic").await?.is(200, "On the cluster quipu-").map(drop)
+}
+
 pub(super) async fn figures_equal_those_of_the_command(plain: &Plain) -> Result<()> {
     plain.topic("counted", 2, 0..1_235).await?;
     plain.client.admin().delete_records("counted", 0, Some(111)).await?;

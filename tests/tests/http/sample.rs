@@ -40,6 +40,7 @@ async fn the_sample_fills_every_page_and_continues_after_a_restart() -> Result<(
     let mut node = DevNode::start_with(&["--sample"], &[]).await?;
     let console = Curl::new(node.console_url());
     console.get("/v1/node").await?.is(200, r#""is_dev":true"#)?;
+    console.get("/topics").await?.is(200, "dev · Topics")?.is(200, "This machine only")?;
     let shows = async |path: &str, words: &[&str]| {
         let check = async || {
             let page = console.get(path).await?;

@@ -81,6 +81,7 @@ impl<'v> Change<'v> {
         let body = html! {
             form #change method="post" action=(self.viewer.path) autocomplete="off" {
                 h1 { (self.title) }
+                p.muted { "On the cluster " (self.viewer.badge) }
                 @if let Err(problem) = &outcome { (parts::problem(problem)) }
                 @if let Some(fields) = self.fields {
                     div.fields hidden[matches!(outcome, Ok(Some(_)))] { (fields) }

@@ -8,6 +8,7 @@ use quipu_gateway::Problem;
 
 use crate::Console;
 use crate::assets::{self, icon};
+use crate::badge::Badge;
 use crate::parts::{self, Tone};
 use crate::viewer::{Page, Refresh, Viewer};
 
@@ -47,14 +48,14 @@ impl Console {
     }
 }
 
-fn document(title: &str, body: &Markup) -> Markup {
+fn document(badge: &Badge, title: &str, body: &Markup) -> Markup {
     html! {
         (DOCTYPE)
-        html lang="en" {
+        html lang="en" data-color=(badge.color) {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) " · Quipu" }
+                title { (badge.name) " · " (title) " · Quipu" }
                 link rel="icon" href=(assets::url("logo.svg"));
                 link rel="stylesheet" href=(assets::url("console.css"));
             }
@@ -73,15 +74,15 @@ fn brand() -> Markup {
 }
 
 /// A page for a caller that is not logged in.
-pub(crate) fn standalone_page(title: &str, body: &Markup) -> Markup {
+pub(crate) fn standalone_page(badge: &Badge, title: &str, body: &Markup) -> Markup {
     let content = html! {
         main.alone {
-            (brand())
+            div.buttons { (brand()) (badge) }
             h1 { (title) }
             (body)
         }
     };
-    document(title, &content)
+    document(badge, title, &content)
 }
 
 pub(crate) fn failure(problem: &Problem) -> Page {
@@ -126,7 +127,22 @@ async fn missing_roles_notice(viewer: &Viewer) -> Markup {
     }
 }
 
-pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
+/// Says so if every caller has all rights. That is expected on a developer's own machine.
+fn enforcement_status(console: &Console, enforcement: Enforcement) -> Markup {
+    if enforcement == Enforcement::Require {
+        return html! {};
+    }
+
+    let (status, callers) = if console.is_private_dev {
+        (Tone::Note.status("This machine only, no login"), "every program on this machine")
+    } else {
+        (Tone::Warning.status("Access rules are not enforced"), "every caller")
+    };
+    let tip = format!("auth.client is {enforcement}: {callers} may read and change the data");
+    html! { span data-tip=(tip) { (status) } }
+}
+
+pub(crate) async fn page(console: &Console, viewer: &Viewer, page: &Page) -> Markup {
     let identity = &viewer.session.identity;
     let may_inspect = viewer.session.may("inspect").await;
     let section = viewer.path.split('/').nth(1).unwrap_or_default();
@@ -169,6 +185,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
             button #menu .button type="button" popovertarget="sections" aria-label="Menu" {
                 (icon("menu"))
             }
+            (console.badge)
             form #search .field role="search" action="/search" {
                 (icon("search"))
                 input
@@ -182,16 +199,7 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
                 div #suggestions {}
             }
             span #stale role="status" {}
-            @if identity.enforcement != Enforcement::Require {
-                span
-                    data-tip={
-                        "auth.client is " (identity.enforcement)
-                        ": every caller may read and change the data"
-                    }
-                {
-                    (Tone::Warning.status("Access rules are not enforced"))
-                }
-            }
+            (enforcement_status(console, identity.enforcement))
             @if viewer.is_read_only { (Tone::Note.status("Read-only")) }
             button
                 #zone
@@ -219,5 +227,5 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
         script src=(assets::url("idiomorph.js")) {}
         script src=(assets::url("console.js")) {}
     };
-    document(&page.title, &body)
+    document(&console.badge, &page.title, &body)
 }

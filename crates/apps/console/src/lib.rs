@@ -7,6 +7,7 @@
 //! - Start reading at `routes.rs`, then `parts.rs`, from which every page is built.
 
 mod assets;
+mod badge;
 mod changes;
 mod chart;
 mod layout;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 use quipu_gateway::{Pages, PublicUrl};
 
+pub use badge::Badge;
 pub use oidc::Provider;
 pub use routes::routes;
 
@@ -34,6 +36,9 @@ pub struct Console {
     pub url: PublicUrl,
     /// Part of the cookie's name, because browsers send the cookies of a host to all its ports.
     pub cluster_id: String,
+    pub badge: Badge,
+    /// Whether this is `quipu dev`, and only its own machine can reach it.
+    pub is_private_dev: bool,
     pub is_read_only: bool,
     pub provider: Option<Provider>,
 }

@@ -161,7 +161,7 @@ pub(crate) fn form(
     };
     console.html(
         problem.map_or(StatusCode::OK, |it| it.status),
-        layout::standalone_page("Log in", &body),
+        layout::standalone_page(&console.badge, "Log in", &body),
     )
 }
 

@@ -117,8 +117,8 @@ pub(crate) async fn respond(
         } else if problem.status == StatusCode::UNAUTHORIZED {
             login::required(&console, &exchange, &problem)
         } else {
-            console
-                .html(problem.status, layout::standalone_page("Error", &parts::problem(&problem)))
+            let page = layout::standalone_page(&console.badge, "Error", &parts::problem(&problem));
+            console.html(problem.status, page)
         }
     })
 }
@@ -148,6 +148,7 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
                 query,
                 is_post,
                 is_read_only: console.is_read_only,
+                badge: console.badge.clone(),
             };
 
             let reply = handle(&exchange, &mut viewer).await;
@@ -190,5 +191,5 @@ async fn render(console: &Console, viewer: &Viewer, reply: Result<Reply>) -> Res
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => return Err(problem),
         Err(problem) => layout::failure(&problem),
     };
-    Ok(console.html(page.status, layout::page(viewer, &page).await))
+    Ok(console.html(page.status, layout::page(console, viewer, &page).await))
 }

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use quipu_client::{Admin, Client};
 use quipu_gateway::{Query, Result, Session};
 
+use crate::badge::Badge;
 use crate::url::Url;
 
 /// An authenticated request for a page.
@@ -23,6 +24,7 @@ pub(crate) struct Viewer {
     pub(crate) query: Query,
     pub(crate) is_post: bool,
     pub(crate) is_read_only: bool,
+    pub(crate) badge: Badge,
 }
 
 pub(crate) enum Reply {

@@ -19,7 +19,8 @@ use crate::{canary, gateway, local, sample};
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// Defaults that differ from those of `quipu serve`. The environment and `--set` override them.
-const DEFAULTS: [&str; 5] = [
+const DEFAULTS: [&str; 6] = [
+    "console.name=dev",
     "listeners.kafka=127.0.0.1:9092",
     "listeners.schema-registry=127.0.0.1:8081",
     "listeners.http=127.0.0.1:8080",

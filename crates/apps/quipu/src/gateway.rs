@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Context;
 use quipu_client::Bootstrap;
-use quipu_console::{Console, Provider};
+use quipu_console::{Badge, Console, Provider};
 use quipu_gateway::{Gateway, Logins, PublicUrl, Site};
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_server::config::{Config, OidcConfig};
@@ -44,13 +44,18 @@ pub(crate) fn start_http(
     let bound_url = port.url();
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
     let provider = http.oidc.clone().map(provider);
+    let is_dev = mode == Mode::Dev;
+    let cluster_id = cluster.to_string();
+    let name = http.name.clone().unwrap_or_else(|| format!("quipu-{cluster_id:.8}"));
     let console = Console {
         url: url.clone(),
-        cluster_id: cluster.to_string(),
+        cluster_id,
+        badge: Badge { name, color: http.color },
+        // A public URL means that a proxy forwards the requests of other machines.
+        is_private_dev: is_dev && config.listeners.is_loopback_only() && http.url.is_none(),
         is_read_only: http.is_read_only,
         provider,
     };
-    let is_dev = mode == Mode::Dev;
     let site = Site { url, origins: http.origins.clone(), is_dev, pages: console.into_pages() };
 
     start_thread("http", config, tasks, |gateway, tasks| {

@@ -113,6 +113,12 @@ pub struct ListenersConfig {
 }
 
 impl ListenersConfig {
+    /// Whether only this machine can connect to the ports that serve data.
+    pub fn is_loopback_only(&self) -> bool {
+        let optional = self.optional_ports().map(|(_, address)| address);
+        optional.chain([self.client, self.peer]).all(|address| address.ip().is_loopback())
+    }
+
     /// The names and addresses of the Kafka ports and the gateway's ports that are open.
     pub(crate) fn optional_ports(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         let kafka = self.kafka.iter().map(|port| (port.name, port.address));

@@ -42,6 +42,9 @@ tls.key: /etc/quipu-tls/tls.key
 tls.ca: /etc/quipu-tls/ca.crt
 tls.peer-names: {{ printf "%s/node" (include "quipu.trustDomain" .) | quote }}
 {{- end }}
+{{- if not (dig "cluster" "name" "" .Values.config) }}
+console.name: {{ printf "%s/%s" .Release.Namespace .Release.Name | quote }}
+{{- end }}
 {{- if .Values.http.oidcSecret }}
 console.oidc-client-secret: file:/etc/quipu-oidc/client-secret
 {{- end }}

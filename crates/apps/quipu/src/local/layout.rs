@@ -325,6 +325,7 @@ impl Layout {
         put("listeners.client", node.client.to_string().into())?;
         put("listeners.peer", node.peer.to_string().into())?;
         put("listeners.metrics", node.metrics.to_string().into())?;
+        put("console.name", "local".into())?;
 
         if processors() < 2 * self.nodes.len() {
             put("cluster.shards-per-node", toml::Value::Integer(1))?;

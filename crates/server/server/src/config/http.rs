@@ -9,6 +9,10 @@ use super::layers::ConfigError;
 use super::parse::check_reachable;
 use super::reader::Reader;
 use super::security::{SecretSource, contradiction};
+use super::setting::find;
+
+/// Enough for the namespace and the release of a Helm chart.
+const NAME_CHARS_MAX: usize = 128;
 
 /// The HTTP API and the console.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +24,10 @@ pub struct HttpConfig {
     pub origins: Vec<String>,
     /// Where this node reaches the client ports of nodes, by their advertised addresses.
     pub node_addresses: BTreeMap<String, String>,
+    /// The cluster's name in the console. `None` if no setting distinguishes this cluster.
+    pub name: Option<String>,
+    /// One of the words of `console.color`.
+    pub color: &'static str,
     /// Whether the console refuses changes.
     pub is_read_only: bool,
     /// The login with an identity provider. It implies that `url` is set.
@@ -51,6 +59,8 @@ impl HttpConfig {
             node_addresses: reader.parse("http.node-addresses", |list| {
                 items(list).map(parse_node_address).collect()
             })?,
+            name: parse_name(reader)?,
+            color: reader.one_of("console.color")?,
             is_read_only: reader.boolean("console.read-only")?,
             oidc: parse_oidc(reader)?,
         };
@@ -67,6 +77,23 @@ impl HttpConfig {
         let (_scheme, rest) = self.url.as_ref()?.split_once("://")?;
         rest.split('/').next()
     }
+}
+
+fn parse_name(reader: &Reader<'_>) -> Result<Option<String>, ConfigError> {
+    let name = reader.parse("console.name", |text| {
+        if text.chars().count() > NAME_CHARS_MAX || text.contains(char::is_control) {
+            return Err(format!("use at most {NAME_CHARS_MAX} printable characters"));
+        }
+        Ok(text.trim().to_owned())
+    })?;
+    if !name.is_empty() {
+        return Ok(Some(name));
+    }
+
+    let cluster = reader.text("cluster.name")?;
+    let setting = find("cluster.name").expect("the key is in the table of settings");
+    let is_chosen = setting.default != Some(cluster.as_str());
+    Ok(is_chosen.then_some(cluster))
 }
 
 fn parse_oidc(reader: &Reader<'_>) -> Result<Option<OidcConfig>, ConfigError> {

@@ -470,6 +470,8 @@ mod tests {
             ("console.oidc-issuer=https://id", "console.oidc-client-id: set both"),
             ("console.oidc-ca=ca.crt", "needs console.oidc-issuer"),
             ("console.oidc-client-secret=s3cret", "write file:PATH or env:NAME"),
+            ("console.name=a\tb", "at most 128 printable characters"),
+            ("console.color=pink", "expected one of none, red"),
             ("console.oidc-scopes=email", "add the scope openid"),
             ("kafka.create-topics=yes", "expected true or false"),
             ("cluster.bootstrap=1", "\"1\" is not host:port"),
@@ -502,6 +504,13 @@ mod tests {
     }
 
     #[test]
+    fn one_public_port_makes_a_node_reachable_from_other_machines() {
+        assert!(config(&[]).unwrap().listeners.is_loopback_only());
+        let public = config(&["listeners.http=0.0.0.0:8080", "listeners.insecure=true"]).unwrap();
+        assert!(!public.listeners.is_loopback_only());
+    }
+
+    #[test]
     fn the_kafka_ports_are_closed_by_default() {
         assert_eq!(config(&[]).unwrap().listeners.kafka, []);
         let external = "listeners.kafka-external=127.0.0.1:9094";
@@ -514,6 +523,15 @@ mod tests {
             ["http.url=https://q", "console.oidc-issuer=https://id/", "console.oidc-client-id=q"];
         assert_eq!(config(&flags).unwrap().http.oidc.unwrap().issuer, "https://id/");
         assert!(config(&flags[1..]).unwrap_err().to_string().contains("needs http.url"));
+    }
+
+    #[test]
+    fn the_console_has_its_own_name_or_else_a_chosen_cluster_name() {
+        let name = |flags: &[&'static str]| config(flags).unwrap().http.name;
+        assert_eq!(name(&[]), None);
+        assert_eq!(name(&["cluster.name=quipu"]), None);
+        assert_eq!(name(&["cluster.name=prod"]).unwrap(), "prod");
+        assert_eq!(name(&["cluster.name=prod", "console.name=Lima 1"]).unwrap(), "Lima 1");
     }
 
     #[test]

@@ -38,6 +38,21 @@ pub(super) const SETTINGS: &[Setting] = &[
              reach the addresses that they advertise.",
     },
     Setting {
+        key: "console.name",
+        kind: Kind::Text,
+        default: Some(""),
+        doc: "The cluster's name in the console's header, tab titles, dialogs and login page, \
+             which needs no login. If empty, cluster.name; if that has its default, the start \
+             of the cluster's id is appended.",
+    },
+    Setting {
+        key: "console.color",
+        kind: Kind::OneOf(&["none", "red", "orange", "green", "blue", "purple"]),
+        default: Some("none"),
+        doc: "The colour of the cluster's name and of a stripe above each page, so that \
+             production does not look like staging.",
+    },
+    Setting {
         key: "console.read-only",
         kind: Kind::OneOf(&["true", "false"]),
         default: Some("false"),

@@ -1,0 +1,17 @@
+//! The cluster's name, which keeps production from being mistaken for staging.
+
+use maud::{Markup, Render, html};
+
+/// The cluster's name in its colour.
+#[derive(Clone)]
+pub struct Badge {
+    pub name: String,
+    /// A value of `data-color` in the style sheet. Any other word selects no colour.
+    pub color: &'static str,
+}
+
+impl Render for Badge {
+    fn render(&self) -> Markup {
+        html! { span.cluster data-tip={ "Cluster " (self.name) } { (self.name) } }
+    }
+}
