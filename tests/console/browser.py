@@ -50,10 +50,15 @@ DIALOGS = {
 }
 DOCUMENTED = {"overview": "console", "panel": "console-records", "trace": "console-trace", "map": "console-map"}
 DOCUMENTED |= {"stream": "console-stream", "saga": "console-saga"}
-VIEWS = [("light", 1280), ("dark", 1280), ("dark", 768), ("light", 768)]
-# The parts of the page that scroll sideways.
-OVERFLOWING = """[...document.querySelectorAll("html, #main, #panel, dialog")]
-    .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.localName)"""
+DOCUMENTED |= {"groups": "console-phone"}
+DESKTOP, PHONE, SMALL_PHONE = ("light", 1280), ("light", 390), ("light", 360)
+VIEWS = [DESKTOP, ("dark", 1280), ("dark", 768), PHONE]
+HEIGHT, PICTURE_HEIGHT_MAX = 800, 8000
+LAYOUT_FAULTS = Path(__file__).with_name("layout.js").read_text(encoding="utf-8")
+# The height of a window that shows the whole dialog, or else panel, or else page. A dialog has margins.
+FULL_HEIGHT = """() => Math.ceil(1.2 * document.querySelector("dialog[open]")?.scrollHeight
+    || 48 + document.querySelector("#panel:not([hidden])")?.scrollHeight
+    || document.documentElement.scrollHeight)"""
 
 
 class Tab:
@@ -95,9 +100,28 @@ class Tab:
         if name != "missing":
             self.faults += [f"{name}: {it}" for it in self.page.locator("#problem").all_inner_texts()]
 
-    def picture(self, theme: str, width: int) -> bytes:
+    def view(self, theme: str, width: int, height: int = HEIGHT) -> None:
         self.page.emulate_media(color_scheme=theme)
-        self.page.set_viewport_size({"width": width, "height": 800})
+        self.page.set_viewport_size({"width": width, "height": height})
+        # The page's script gets the event `resize` with the next frame.
+        self.page.evaluate("() => new Promise(requestAnimationFrame)")
+
+    def layout_faults(self) -> list[str]:
+        return self.page.evaluate(LAYOUT_FAULTS)
+
+    def check_layout(self, label: str) -> None:
+        # A fault of a column repeats in every row.
+        self.faults += [f"{label}: {it}" for it in self.layout_faults()[:8]]
+
+    def full_picture(self) -> bytes:
+        size = self.page.viewport_size
+        height = min(max(self.page.evaluate(FULL_HEIGHT), HEIGHT), PICTURE_HEIGHT_MAX)
+        self.page.set_viewport_size(size | {"height": height})
+        picture = self.picture()
+        self.page.set_viewport_size(size)
+        return picture
+
+    def picture(self) -> bytes:
         # This is faster than `Page.screenshot`.
         return base64.b64decode(self.devtools.send("Page.captureScreenshot", {"optimizeForSpeed": True})["data"])
 
@@ -113,23 +137,27 @@ class Tab:
             self.faults.append(f"{label}: {rule['id']}: {first['html']:.200}\n{first['failureSummary']}")
 
     def tour(self, directory: Path, names, views=VIEWS, audited=VIEWS[:2]) -> None:
-        """Takes pictures of pages, and runs axe-core on some of their views."""
+        """Checks the layout of pages, takes their pictures, and runs axe-core on some of their views."""
         directory.mkdir(parents=True, exist_ok=True)
         for name in names:
             self.show(name)
             for theme, width in views:
                 label = f"{name}-{theme}-{width}"
-                (directory / f"{label}.png").write_bytes(self.picture(theme, width))
-                self.faults += [f"{label}: {it} scrolls sideways" for it in self.page.evaluate(OVERFLOWING)]
+                self.view(theme, width)
+                self.check_layout(label)
+                (directory / f"{label}.png").write_bytes(self.full_picture())
                 if (theme, width) in audited:
                     self.audit(label)
-        self.picture(*VIEWS[0])
+            self.view(*SMALL_PHONE)
+            self.check_layout(f"{name}-360")
+            self.view(*DESKTOP)
 
     def illustrate(self, directory: Path) -> None:
         """Writes the pictures of the documentation. A palette keeps them small."""
         for name, file in DOCUMENTED.items():
             self.show(name)
-            picture = Image.open(io.BytesIO(self.picture(*VIEWS[0]))).convert("RGB")
+            self.view(*(PHONE if file.endswith("-phone") else DESKTOP))
+            picture = Image.open(io.BytesIO(self.picture())).convert("RGB")
             picture.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=1).save(directory / f"{file}.png", optimize=True)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from browser import DIALOGS, PAGES, SECTIONS, VIEWS, Tab
+from browser import DIALOGS, PAGES, PHONE, SECTIONS, VIEWS, Tab
 from node import assert_equal, until
 from scene import Scene
 from suite_outcome import seed
@@ -17,6 +17,23 @@ ROWS = "#results tbody tr"
 SCHEMATHESIS = """import schemathesis.cli
 schemathesis.serializer.alias("application/x-ndjson", "text/plain")
 schemathesis.cli.schemathesis()"""
+# A page, a rule that ruins it on a phone, and the fault that must be reported.
+PLANTED_STYLES = [
+    ("topics", "td.title { min-width: 0; max-width: 0; white-space: nowrap; }", "is cut off"),
+    ("topics", "td.title { display: none; }", "has no name"),
+    ("topics", "#search { min-width: 0; max-width: 60px; }", "has no space for text"),
+    ("topics", "table { width: 600px; }", "scrolls sideways"),
+    ("group", "h1 { width: 90px; overflow: hidden; white-space: nowrap; }", "is cut off"),
+    ("group", ".figure { min-width: 0; max-width: 30px; white-space: nowrap; }", "is wider than its box"),
+    ("group", ".figure { margin-right: -40px; }", "overlaps another figure"),
+    ("saga", ".lane summary > :first-child { max-width: 8px; }", "is broken letter by letter"),
+    ("saga", "svg.span { width: 0; }", "has no space for its drawing"),
+]
+# The content security policy would block a style element.
+PLANT = """(rule) => {
+    const [sheet] = document.styleSheets;
+    sheet.insertRule(rule.replaceAll(";", " !important;"), sheet.cssRules.length);
+}"""
 
 
 def search(tab: Tab, name: str) -> None:
@@ -32,6 +49,41 @@ def empty_pages_are_accessible(_: Scene, tab: Tab) -> None:
 def busy_pages_are_accessible(scene: Scene, tab: Tab) -> None:
     scene.open_transaction("billing-0", "nightly-report")
     tab.tour(PICTURES / "busy", PAGES | DIALOGS)
+
+
+def the_layout_check_finds_planted_faults(_: Scene, tab: Tab) -> None:
+    tab.view(*PHONE)
+    for name, rule, fault in PLANTED_STYLES:
+        tab.show(name)
+        assert_equal(tab.layout_faults(), [])
+        tab.page.evaluate(PLANT, rule)
+        found = tab.layout_faults()
+        assert any(it.endswith(fault) for it in found), f"{rule} causes only {found}"
+
+
+def a_phone_has_a_menu_and_sorts_its_cards(_: Scene, tab: Tab) -> None:
+    tab.view(*PHONE)
+    tab.show("overview")
+    menu = tab.page.get_by_role("navigation", name="Sections")
+    expect(menu).to_be_hidden()
+    tab.page.get_by_role("button", name="Menu", exact=True).click()
+    PICTURES.mkdir(parents=True, exist_ok=True)
+    (PICTURES / "menu.png").write_bytes(tab.picture())
+    menu.get_by_role("link", name="Topics").click()
+
+    by_records = tab.page.locator("table[data-cards]").get_by_role("link", name=re.compile("^Records"))
+    by_records.click()
+    expect(by_records).to_have_attribute("aria-current", "true")
+    tab.audit("topics on a phone")
+
+
+def a_squeezed_table_becomes_cards_at_any_width(_: Scene, tab: Tab) -> None:
+    tab.page.goto("/topics/permits?" + "&".join(f"col=field{it}" for it in range(8)))
+    table, cards = tab.page.locator("#results table"), tab.page.locator("#results table[data-cards]")
+    table.wait_for()
+    for width, count in ((700, 1), (1920, 0)):
+        tab.view("light", width)
+        expect(cards).to_have_count(count)
 
 
 def a_record_is_found_by_its_key(scene: Scene, tab: Tab) -> None:
@@ -194,6 +246,9 @@ def pages_work_while_a_node_is_down(scene: Scene, tab: Tab) -> None:
 
 POPULATED = [
     busy_pages_are_accessible,
+    the_layout_check_finds_planted_faults,
+    a_phone_has_a_menu_and_sorts_its_cards,
+    a_squeezed_table_becomes_cards_at_any_width,
     a_record_is_found_by_its_key,
     reload_and_back_show_the_same_rows,
     the_live_view_adds_each_record_once,

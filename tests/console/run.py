@@ -36,6 +36,7 @@ def run_test(outcome: Outcome, test, scene: WebCluster, tab) -> None:
     began = time.monotonic()
     tab.faults = []
     try:
+        tab.view("light", 1280)
         test(scene, tab)
     except Exception:
         tab.faults += [traceback.format_exc(), f"at {tab.page.url}", scene.output()]

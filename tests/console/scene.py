@@ -127,7 +127,7 @@ class Scene(WebCluster):
     """After `populate`: the services of examples/rust, three hours of history, and 10 events per second."""
 
     def __init__(self):
-        super().__init__("journal.file-bytes=4MiB")
+        super().__init__("journal.file-bytes=4MiB", "console.name=staging", "console.color=purple")
 
     def publish(self, connection, topic: str, records: list[dict]) -> None:
         for start in range(0, len(records), 1000):
