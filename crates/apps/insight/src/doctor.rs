@@ -8,6 +8,7 @@ pub mod flows;
 pub mod groups;
 pub mod kafka;
 pub mod nodes;
+pub mod outage;
 pub mod queues;
 mod racks;
 #[cfg(any(test, feature = "samples"))]

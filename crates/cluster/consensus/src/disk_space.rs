@@ -74,6 +74,19 @@ struct Volume {
     free: AtomicU64,
     /// Bytes that must stay free, or 0 if the disk is not being measured.
     required: AtomicU64,
+    /// The size of the disk, or 0 if it is unknown.
+    total: AtomicU64,
+}
+
+/// The space of one disk, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskUsage {
+    /// The free space at the last measurement.
+    pub free: u64,
+    /// With less free space, the node rejects writes.
+    pub required: u64,
+    /// The size of the disk.
+    pub total: u64,
 }
 
 impl Volume {
@@ -95,6 +108,12 @@ impl Volume {
     fn space_after(&self, taken: u64) -> Full {
         let free = self.free.load(Ordering::Acquire).saturating_sub(taken);
         Full { free, required: self.required.load(Ordering::Acquire) }
+    }
+
+    fn usage(&self) -> Option<DiskUsage> {
+        let total = self.total.load(Ordering::Acquire);
+        let Full { free, required } = self.space_after(0);
+        (total > 0).then_some(DiskUsage { free, required, total })
     }
 
     fn full(&self) -> Option<Full> {
@@ -148,6 +167,28 @@ impl DiskSpace {
     /// As [`Self::record_measurement`], for the journal's own disk.
     pub(crate) fn record_journal_measurement(&self, free: u64, required: u64) -> Option<DiskState> {
         self.journal.record(free, required)
+    }
+
+    /// Records the size of the data directory's disk. Call it after recording the free space.
+    pub fn record_data_size(&self, total: u64) {
+        self.data.total.store(total, Ordering::Release);
+    }
+
+    /// As [`Self::record_data_size`], for the journal's own disk.
+    pub fn record_journal_size(&self, total: u64) {
+        self.journal.total.store(total, Ordering::Release);
+    }
+
+    /// The disk of the data directory, once it has been measured.
+    #[must_use]
+    pub fn data_usage(&self) -> Option<DiskUsage> {
+        self.data.usage()
+    }
+
+    /// The disk of the journal, if it has its own.
+    #[must_use]
+    pub fn journal_usage(&self) -> Option<DiskUsage> {
+        self.journal.usage()
     }
 
     /// Whether the journal's own disk is so low that checkpoints must release all sealed files.

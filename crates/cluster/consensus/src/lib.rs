@@ -68,7 +68,7 @@ pub use call::{CALL_BY_ADDRESS, CallHandler};
 pub use config::Config;
 pub use consensus::{Consensus, check_journal_matches_checkpoint};
 pub use dial::ProbeResult;
-pub use disk_space::{DiskSpace, DiskState};
+pub use disk_space::{DiskSpace, DiskState, DiskUsage};
 pub use entry::Proposal;
 pub use error::{
     CallError, ChangeMembersError, CheckpointError, InitializeError, OpenRaftGroupError,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quipu_consensus::{Consensus, Full};
+use quipu_consensus::{Consensus, DiskUsage, Full};
 use quipu_metadata::{Image, NodeState, TopicRecord};
 use quipu_runtime::Deadline;
 use quipu_types::health::Problem;
@@ -140,6 +140,10 @@ pub struct ClusterDescription {
     pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes, if it does.
     pub full: Option<Full>,
+    /// The disk of the responding node's data directory.
+    pub data_disk: Option<DiskUsage>,
+    /// The disk of its journal, if that has its own.
+    pub journal_disk: Option<DiskUsage>,
     /// Bytes that clients produced to and fetched from the responding node.
     pub traffic: Traffic,
 }
@@ -283,6 +287,8 @@ impl Broker {
             time_ms: self.node.clock.cluster_ms(),
             kafka_addresses: image.kafka.get(&self.node.id).cloned().unwrap_or_default(),
             full: self.node.consensus.disk().full(),
+            data_disk: self.node.consensus.disk().data_usage(),
+            journal_disk: self.node.consensus.disk().journal_usage(),
             traffic: Traffic { bytes_in, bytes_out, since_ms: self.inner.counting_since_ms },
         }
     }

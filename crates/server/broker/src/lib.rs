@@ -59,7 +59,7 @@ pub use broker::Broker;
 pub use caller::Caller;
 pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, Presented};
 pub use metrics::describe as describe_metrics;
-pub use quipu_consensus::Full;
+pub use quipu_consensus::{DiskUsage, Full};
 pub use quipu_hosting::backup;
 pub use quipu_metadata::lineage::Lineage;
 pub use quipu_node::error::{self, RouteError};

@@ -99,7 +99,9 @@ impl DiskGauge {
             bytes => bytes.max(self.journal_file_bytes),
         };
 
-        match self.consensus.record_journal_space(free, required) {
+        let new_state = self.consensus.record_journal_space(free, required);
+        self.consensus.disk().record_journal_size(total);
+        match new_state {
             None => {}
             Some(DiskState::Enough) => {
                 tracing::info!(free, required, "the journal's disk has enough free space again")
@@ -121,6 +123,7 @@ impl DiskGauge {
         gauge!(TOTAL).set(space.total as f64);
 
         let new_state = self.consensus.record_disk_space(free, required);
+        self.consensus.disk().record_data_size(space.total);
         gauge!(STATE).set(state(space.free, required, self.consensus.disk().full().is_some()));
         match new_state {
             None => {}

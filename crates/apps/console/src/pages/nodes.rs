@@ -1,16 +1,28 @@
 //! The nodes, the shards that they hold, and the moves in progress.
 
+use futures::future::join_all;
 use maud::{Markup, html};
-use quipu_client::{ClusterDescription, NodeDescription, NodeState, ShardDescription};
+use quipu_client::framework::leaders::NODE_WAIT;
+use quipu_client::{ClusterDescription, DiskUsage, NodeDescription, NodeState, ShardDescription};
 use quipu_gateway::Result;
-use quipu_types::ShardId;
+use quipu_insight::doctor::outage;
+use quipu_insight::text;
+use quipu_types::{NodeId, ShardId};
+use tokio::time::timeout;
 
 use crate::parts::{self, Tone, figure, row};
 use crate::viewer::{Reply, Viewer};
 use crate::{chart, shown};
 
+/// The number of problems that the page names.
+const PROBLEMS_MAX: usize = 10;
+/// A disk is low on space with less than this multiple of the required space, as in the metric
+/// `quipu_disk_state`.
+const LOW_SPACE_FACTOR: u64 = 2;
+
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let cluster = viewer.admin.describe_cluster().await?;
+    let views = views(viewer, &cluster).await;
     let alive_count = cluster.nodes.iter().filter(|node| node.is_alive).count();
     let moving_count = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
 
@@ -58,13 +70,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(None, "Nodes", "quipu cluster info", ""))
-        @if !cluster.problems.is_empty() {
-            (Tone::Broken.notice(html! {
-                @for problem in cluster.problems.iter().take(10) {
-                    (parts::sentence(&problem.to_string()))
-                }
-            }))
-        }
+        (problems(&cluster, &views))
         div.figures {
             (figure(
                 "Nodes up",
@@ -76,6 +82,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (figure("Moves", moving_count, planned))
         }
         (parts::table("Nodes", &columns, cluster.nodes.iter().map(|it| node_cells(&cluster, it))))
+        h2 { "Disks" }
+        (disks(&cluster, &views))
         h2 {
             "Shards"
             span.muted { "Each is one Raft group with its partitions." }
@@ -89,6 +97,85 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::live("Nodes", body)
+}
+
+/// The cluster as each node sees it that is up and responds. Only a node itself knows its disks.
+async fn views(viewer: &Viewer, cluster: &ClusterDescription) -> Vec<ClusterDescription> {
+    let alive = cluster.nodes.iter().filter(|node| node.is_alive);
+    let queries = alive.map(|node| {
+        timeout(NODE_WAIT, Box::pin(viewer.admin.describe_cluster_at(NodeId::new(node.node_id))))
+    });
+    join_all(queries).await.into_iter().flatten().flatten().collect()
+}
+
+fn problems(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Markup {
+    let omitted_count = cluster.problems.len().saturating_sub(PROBLEMS_MAX);
+    let list = Tone::Broken.notice(html! {
+        @for problem in cluster.problems.iter().take(PROBLEMS_MAX) {
+            (parts::sentence(&problem.to_string()))
+        }
+        @if omitted_count > 0 {
+            p.muted { "And " (shown::counted(omitted_count, "more problem")) "." }
+        }
+    });
+
+    html! {
+        @if let Some(headline) = outage::headline(cluster, views.iter()) {
+            (Tone::Broken.notice(html! { strong { (headline) } }))
+            @if !cluster.problems.is_empty() {
+                details.more {
+                    summary { "Details" }
+                    (list)
+                }
+            }
+        } @else if !cluster.problems.is_empty() {
+            (list)
+        }
+    }
+}
+
+fn disks(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Markup {
+    let mut rows = Vec::new();
+    for node in cluster.nodes.iter().map(|node| node.node_id) {
+        let view = views.iter().find(|view| view.answering_node == node);
+        match view.map(|view| (view.data_disk, view.journal_disk)) {
+            Some((Some(data), Some(journal))) => {
+                rows.push(disk_cells(node, "data", data));
+                rows.push(disk_cells(node, "journal", journal));
+            }
+            Some((Some(both), None)) => rows.push(disk_cells(node, "data and journal", both)),
+            Some((None, _)) | None => {
+                let name = html! { strong { "node " (node) } };
+                rows.push(row![name, Tone::Note.status("Unknown"), "", "", "", ""]);
+            }
+        }
+    }
+
+    let columns = ["Disk", "State|m", "Used|num s", "Share|m wide", "Free|num m", "Size|num m"];
+    parts::table("Disks", &columns, rows)
+}
+
+fn disk_cells(node: u64, content: &str, disk: DiskUsage) -> Vec<Markup> {
+    let DiskUsage { free_bytes, required_bytes, total_bytes } = disk;
+    let used_bytes = total_bytes.saturating_sub(free_bytes);
+    let used_percent = used_bytes.saturating_mul(100) / total_bytes.max(1);
+    let state = if free_bytes < required_bytes {
+        Tone::Broken.status("Full")
+    } else if free_bytes < required_bytes.saturating_mul(LOW_SPACE_FACTOR) {
+        Tone::Warning.status("Low on space")
+    } else {
+        Tone::Good.status("Has space")
+    };
+
+    let name = html! { strong { "node " (node) } " " span.muted { (content) } };
+    row![
+        name,
+        state,
+        format!("{used_percent} %"),
+        chart::meter(used_percent, 100),
+        text::bytes(free_bytes),
+        text::bytes(total_bytes)
+    ]
 }
 
 fn is_alive(cluster: &ClusterDescription, id: u64) -> bool {

@@ -58,6 +58,8 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         revoked_certificates: None,
         kafka_addresses: BTreeMap::new(),
         storage_full: None,
+        data_disk: None,
+        journal_disk: None,
         traffic: None,
     }
 }

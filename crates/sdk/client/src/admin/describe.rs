@@ -8,7 +8,7 @@ use quipu_types::TopicId;
 use quipu_types::health::{NodeWarning, Problem, sentences};
 use serde::{Serialize, Serializer};
 
-use super::{Approval, ConfigEntry, ReplicaMove, SnapshotReceipt, StorageFull, Traffic};
+use super::{Approval, ConfigEntry, DiskUsage, ReplicaMove, SnapshotReceipt, StorageFull, Traffic};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -95,6 +95,10 @@ pub struct ClusterDescription {
     pub kafka_addresses: BTreeMap<String, String>,
     /// The reason why the responding node rejects writes. `None` while it accepts them.
     pub storage_full: Option<StorageFull>,
+    /// The disk of the responding node's data directory. `None` until it has been measured.
+    pub data_disk: Option<DiskUsage>,
+    /// The disk of the responding node's journal, if that has its own.
+    pub journal_disk: Option<DiskUsage>,
     /// Bytes that clients produced to and fetched from the responding node. `None` if the node does
     /// not report this.
     pub traffic: Option<Traffic>,
@@ -262,6 +266,8 @@ impl ClusterDescription {
             kafka_addresses: cluster.kafka_addresses,
             revoked_certificates: cluster.revoked_certificates,
             storage_full: cluster.storage_full,
+            data_disk: cluster.data_disk,
+            journal_disk: cluster.journal_disk,
             traffic: cluster.traffic,
         }
     }

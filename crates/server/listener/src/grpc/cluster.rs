@@ -1,9 +1,9 @@
 //! The requests of `quipu.v1.Cluster` that describe the cluster, transfer leadership or finalize a
 //! format level.
 
-use quipu_broker::Full;
 use quipu_broker::cluster::ShardView;
 use quipu_broker::replica::{ReplicaView, Role};
+use quipu_broker::{DiskUsage, Full};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};
 
@@ -50,12 +50,18 @@ async fn describe(
             free_bytes: free,
             required_bytes: required,
         }),
+        data_disk: cluster.data_disk.map(encode_disk),
+        journal_disk: cluster.journal_disk.map(encode_disk),
         traffic: Some(v1::Traffic {
             bytes_in: cluster.traffic.bytes_in,
             bytes_out: cluster.traffic.bytes_out,
             since_ms: cluster.traffic.since_ms,
         }),
     })
+}
+
+fn encode_disk(DiskUsage { free, required, total }: DiskUsage) -> v1::DiskUsage {
+    v1::DiskUsage { free_bytes: free, required_bytes: required, total_bytes: total }
 }
 
 /// The digest of the executable. The rest of a description is useful without it, so a failure is
