@@ -1,6 +1,7 @@
 //! Diagnoses a running cluster from two samples of its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quipu_client::{Admin, Error, Transaction};
 use quipu_types::health::{Problem, RejectionCause};
@@ -11,6 +12,11 @@ use super::views::{Observer, Views, is_inferred};
 use super::{backups, nodes, queues, racks, shards, transactions};
 use crate::queues::Status;
 
+/// The kind of the finding for each entry of [`Sample::unexamined`], which is its place.
+pub const NOT_EXAMINED: &str = "not-examined";
+/// The pauses before the queries of [`Sample::recheck`].
+const RECHECK_PAUSES_MS: [u64; 4] = [20, 80, 200, 700];
+
 /// A sample of the cluster's state at one moment.
 #[derive(Debug, Default)]
 pub struct Sample {
@@ -20,6 +26,8 @@ pub struct Sample {
     pub queues: Vec<Status>,
     /// The unfinished transactions.
     pub transactions: Vec<Transaction>,
+    /// What the sample does not cover completely: `groups`, `queues`, `flows` or `transactions`.
+    pub unexamined: BTreeSet<&'static str>,
 }
 
 impl Sample {
@@ -35,12 +43,15 @@ impl Sample {
             return Ok(Self { views, ..Self::default() });
         }
 
+        let mut unexamined = BTreeSet::new();
         let names = match only {
             Some(names) => names.to_vec(),
             None => match admin.list_groups().await {
                 Ok(groups) => groups.into_iter().map(|it| it.group).collect(),
-                // The findings about nodes and shards report the outage.
-                Err(error) if error.is_unavailable() => Vec::new(),
+                Err(error) if error.is_unavailable() => {
+                    unexamined.insert("groups");
+                    Vec::new()
+                }
                 Err(error) => return Err(error),
             },
         };
@@ -48,10 +59,65 @@ impl Sample {
         let (groups, queues, transactions) = tokio::join!(
             groups::sample(admin, names),
             queues::sample(admin),
-            Box::pin(transactions::sample(admin))
+            Box::pin(transactions::try_sample(admin))
         );
-        Ok(Self { views, groups: groups?, queues: queues?, transactions })
+        let (groups, has_all_lags) = groups?;
+        let queues = queues?;
+
+        if !has_all_lags {
+            unexamined.insert("groups");
+        }
+        match &queues {
+            // Flows are found by their queues.
+            None => unexamined.extend(["queues", "flows"]),
+            Some(queues) if queues.iter().any(|it| !it.unavailable.is_empty()) => {
+                unexamined.insert("queues");
+            }
+            Some(_) => {}
+        }
+        if transactions.is_none() {
+            unexamined.insert("transactions");
+        }
+
+        let queues = queues.unwrap_or_default();
+        let transactions = transactions.unwrap_or_default();
+        Ok(Self { views, groups, queues, transactions, unexamined })
     }
+
+    /// Turns this sample into the two that [`findings`] needs, without a fixed interval. Only
+    /// replicas that lag and positions above the end are queried again, until they have recovered
+    /// or a second has passed. The two samples do not show whether the lag of a group grows.
+    pub async fn recheck(mut self, admin: &Admin) -> quipu_client::Result<(Self, Self)> {
+        let first =
+            Self { views: self.views.clone(), groups: self.groups.clone(), ..Self::default() };
+        let committed = first.views.committed();
+
+        for pause_ms in RECHECK_PAUSES_MS {
+            let mut nodes = Vec::from_iter(self.views.responses.keys().copied());
+            nodes.retain(|it| self.views.behind(*it, &committed).is_some_and(|it| !it.is_empty()));
+            let above_end = self.groups.iter().filter(|(_, group)| group.above_end.is_some());
+            let names = Vec::from_iter(above_end.map(|(name, _)| name.clone()));
+            if nodes.is_empty() && names.is_empty() {
+                break;
+            }
+
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            self.views.refresh(admin, &nodes).await;
+            let (groups, _) = groups::sample(admin, names).await?;
+            self.groups.extend(groups);
+        }
+        Ok((first, self))
+    }
+}
+
+fn not_examined(subject: &str) -> Finding {
+    Finding::predicate(
+        Severity::Warning,
+        NOT_EXAMINED,
+        Place::Other(subject.to_owned()),
+        "have not all been checked, because some figures did not arrive",
+        "check again; if this persists, a node is down or overloaded",
+    )
 }
 
 /// The finding for a cluster in which no node responds.
@@ -79,6 +145,7 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
+    findings.extend(first.unexamined.union(&second.unexamined).copied().map(not_examined));
 
     let has_kind = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
     // The doctor's own quorum check counts an isolated node as running, because that node responds
@@ -183,6 +250,18 @@ mod tests {
     fn a_healthy_cluster_has_no_findings() {
         let looks = (sample(samples::views(3)), sample(samples::views(3)));
         assert_eq!(findings(&looks.0, &looks.1), []);
+    }
+
+    #[test]
+    fn a_cluster_is_not_healthy_if_either_sample_is_incomplete() {
+        let complete = sample(samples::views(3));
+        let partial = Sample { unexamined: ["groups"].into(), ..sample(samples::views(3)) };
+        for (first, second) in [(&complete, &partial), (&partial, &complete), (&partial, &partial)]
+        {
+            let found = findings(first, second);
+            assert_eq!(kinds(&found), ["not-examined: groups"]);
+            assert_eq!(found[0].severity, Severity::Warning);
+        }
     }
 
     #[test]

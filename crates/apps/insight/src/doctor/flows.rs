@@ -16,6 +16,8 @@ use crate::flows::of_queue;
 use crate::queues::Status;
 use crate::text::{bytes, counted, quoted};
 
+/// The kind of the finding for a flow whose instances are unknown.
+pub const NOT_EXAMINED: &str = "flow-not-examined";
 const READS_IN_FLIGHT: usize = 4;
 /// Maximum number of instances that a finding names.
 const KEYS_MAX: usize = 3;
@@ -148,7 +150,7 @@ fn unexamined(flow: &str, error: Option<&Error>, timeout: Duration) -> Finding {
     };
     Finding::predicate(
         if is_harmless { Severity::Note } else { Severity::Warning },
-        "flow-not-examined",
+        NOT_EXAMINED,
         Place::Flow(flow.to_owned()),
         format!("has not been checked for stuck and overdue instances: {why}"),
         format!("quipu flow list {flow} --unfinished"),

@@ -61,27 +61,31 @@ impl GroupSample {
     }
 }
 
-/// Samples the named groups. A group is omitted if it was deleted in the meantime or its coordinator
-/// does not respond. An unavailable shard is reported as a separate finding.
+/// Samples the named groups, and also returns whether all their lags are known. A group is omitted
+/// if it was deleted in the meantime or its coordinator does not respond.
 pub(super) async fn sample(
     admin: &Admin,
     names: Vec<String>,
-) -> quipu_client::Result<BTreeMap<String, GroupSample>> {
+) -> quipu_client::Result<(BTreeMap<String, GroupSample>, bool)> {
     let mut responses = futures::stream::iter(names)
         .map(|name| async move { (admin.describe_group(&name).await, name) })
         .buffer_unordered(DESCRIBES_IN_FLIGHT);
 
     let mut samples = BTreeMap::new();
+    let mut is_complete = true;
     while let Some((response, name)) = responses.next().await {
         match response {
             Ok(description) => {
+                let mut visible = description.partitions.iter().filter(|it| !it.topic.is_empty());
+                is_complete &= visible.all(|it| it.end.is_some());
                 samples.insert(name, GroupSample::of(&description));
             }
-            Err(error) if error.is_not_found() || error.is_unavailable() => {}
+            Err(error) if error.is_not_found() => {}
+            Err(error) if error.is_unavailable() => is_complete = false,
             Err(error) => return Err(error),
         }
     }
-    Ok(samples)
+    Ok((samples, is_complete))
 }
 
 /// What is wrong with groups.

@@ -25,12 +25,12 @@ const OLD: &str = "queue-record-old";
 pub(super) const HELD: &str = "retention-held";
 const LOST: &str = "queue-lost-records";
 
-/// Returns no queues if the cluster is unavailable, which other findings report.
-pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
+/// Returns `None` if the queues cannot be listed in time.
+pub(super) async fn sample(admin: &Admin) -> Result<Option<Vec<Status>>> {
     match tokio::time::timeout(SAMPLE_TIMEOUT, crate::queues::list(&admin.queues(), None)).await {
-        Ok(Err(error)) if error.is_unavailable() => Ok(Vec::new()),
-        Ok(result) => result,
-        Err(_elapsed) => Ok(Vec::new()),
+        Ok(Err(error)) if error.is_unavailable() => Ok(None),
+        Ok(result) => result.map(Some),
+        Err(_elapsed) => Ok(None),
     }
 }
 

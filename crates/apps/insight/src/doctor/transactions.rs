@@ -12,13 +12,15 @@ use crate::text::{duration, quoted};
 /// too.
 const AGE_MS_MAX: u64 = 600_000;
 
-/// Lists the unfinished transactions. After a failure the list is empty, because other findings
-/// report an outage.
+/// Lists the unfinished transactions, to name one in an explanation. After a failure the list is
+/// empty, so it is no evidence that there are none.
 pub async fn sample(admin: &Admin) -> Vec<Transaction> {
-    match tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await {
-        Ok(Ok(transactions)) => transactions,
-        _ => Vec::new(),
-    }
+    try_sample(admin).await.unwrap_or_default()
+}
+
+/// Returns `None` if the transactions cannot be listed in time.
+pub(super) async fn try_sample(admin: &Admin) -> Option<Vec<Transaction>> {
+    tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await.ok()?.ok()
 }
 
 pub(super) fn finding(transaction: &Transaction) -> Option<Finding> {

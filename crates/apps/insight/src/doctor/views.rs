@@ -79,6 +79,16 @@ impl Views {
         Ok(views)
     }
 
+    /// Queries these nodes again. A node that does not respond keeps its earlier view.
+    pub(super) async fn refresh(&mut self, admin: &Admin, nodes: &[u64]) {
+        let queries = nodes.iter().map(|node| query_view(admin, *node));
+        for (node, response) in futures::future::join_all(queries).await {
+            if let Ok(view) = response {
+                self.responses.insert(node, view);
+            }
+        }
+    }
+
     /// Whether a view counts as evidence about other nodes. The view of an isolated node counts
     /// only if all nodes that respond are isolated.
     pub fn is_trusted(&self, view: &View) -> bool {
