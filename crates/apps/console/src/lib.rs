@@ -40,6 +40,8 @@ pub struct Console {
     /// Whether this is `quipu dev`, and only its own machine can reach it.
     pub is_private_dev: bool,
     pub is_read_only: bool,
+    /// Whether the node is that of `quipu dev`.
+    pub is_dev: bool,
     pub provider: Option<Provider>,
 }
 

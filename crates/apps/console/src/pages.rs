@@ -1,6 +1,7 @@
 //! The pages that only read.
 
 pub(crate) mod dead_letters;
+pub(crate) mod findings;
 pub(crate) mod flows;
 pub(crate) mod group;
 pub(crate) mod groups;

@@ -21,7 +21,7 @@ type Handler = for<'v> fn(&'v Viewer) -> LocalBoxFuture<'v, Result<Reply>>;
 
 const PAGES: &[(&str, Handler)] = &[
     ("/", |it| Box::pin(pages::overview::page(it))),
-    ("/findings", |it| Box::pin(pages::overview::findings(it))),
+    ("/findings", |it| Box::pin(pages::findings::part(it))),
     ("/search", |it| Box::pin(pages::search::page(it))),
     ("/topics", |it| Box::pin(pages::topics::page(it))),
     ("/topics/{topic}", |it| Box::pin(pages::records::page(it))),
@@ -148,6 +148,7 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
                 query,
                 is_post,
                 is_read_only: console.is_read_only,
+                is_dev: console.is_dev,
                 badge: console.badge.clone(),
             };
 

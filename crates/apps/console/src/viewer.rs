@@ -24,6 +24,7 @@ pub(crate) struct Viewer {
     pub(crate) query: Query,
     pub(crate) is_post: bool,
     pub(crate) is_read_only: bool,
+    pub(crate) is_dev: bool,
     pub(crate) badge: Badge,
 }
 

@@ -62,6 +62,8 @@ pub struct GroupFigures {
     pub lag: u64,
     /// The age of the oldest unread record.
     pub lag_ms: u64,
+    /// Whether a position is above the end of its partition, at a replica that may be behind.
+    pub is_above_end: bool,
     pub topics: BTreeMap<String, Lag>,
     pub lags: Series,
 }
@@ -187,6 +189,7 @@ fn sum_group(group: GroupLoad, steps_ahead: usize) -> (String, GroupFigures) {
     let mut sum = GroupFigures { members: group.members, is_complete: true, ..<_>::default() };
     add_series(&mut sum.lags, &group.lag_series, steps_ahead);
     for topic in group.topics {
+        sum.is_above_end |= topic.is_above_end;
         let Some(records) = topic.records else {
             sum.is_complete = false;
             continue;

@@ -44,9 +44,9 @@ pub(crate) fn start_http(
     let bound_url = port.url();
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
     let provider = http.oidc.clone().map(provider);
-    let is_dev = mode == Mode::Dev;
     let cluster_id = cluster.to_string();
     let name = http.name.clone().unwrap_or_else(|| format!("quipu-{cluster_id:.8}"));
+    let is_dev = mode == Mode::Dev;
     let console = Console {
         url: url.clone(),
         cluster_id,
@@ -54,6 +54,7 @@ pub(crate) fn start_http(
         // A public URL means that a proxy forwards the requests of other machines.
         is_private_dev: is_dev && config.listeners.is_loopback_only() && http.url.is_none(),
         is_read_only: http.is_read_only,
+        is_dev,
         provider,
     };
     let site = Site { url, origins: http.origins.clone(), is_dev, pages: console.into_pages() };

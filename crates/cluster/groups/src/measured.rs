@@ -24,6 +24,8 @@ pub struct MeasuredLag {
     pub records: Option<u64>,
     /// Age of the oldest unread record.
     pub age_ms: u64,
+    /// Whether a position is above the end of its partition, at a replica that may be behind.
+    pub is_above_end: bool,
     /// Earlier values of `records`.
     pub history: History,
 }

@@ -329,11 +329,19 @@ impl Sample {
         for topic in topics {
             let lag = lags.remove(&topic.id).unwrap_or_default();
             let is_complete = topic.placed().all(|(id, _)| partition_lags.contains_key(&id));
+            let is_above_end = topic.placed().any(|(id, _)| {
+                let position = self.positions.get(&id).copied().flatten();
+                let end = partition_lags.get(&id).map(|lag| lag.progress.high_watermark());
+                position.zip(end).is_some_and(|(position, end)| position.get() > end.get())
+            });
             let records = is_complete.then_some(lag.messages);
             let before = before.and_then(|group| group.topics.get(&topic.id));
             let mut history = before.map(|lag| lag.history.clone()).unwrap_or_default();
             history.record(step, records.map_or(f32::NAN, |records| records as f32));
-            topic_lags.insert(topic.id, MeasuredLag { records, age_ms: lag.age_ms, history });
+            topic_lags.insert(
+                topic.id,
+                MeasuredLag { records, age_ms: lag.age_ms, is_above_end, history },
+            );
         }
         MeasuredGroup { members: self.members, topics: topic_lags }
     }

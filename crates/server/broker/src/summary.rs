@@ -67,6 +67,7 @@ pub struct TopicLag {
     pub topic: TopicName,
     pub records: Option<u64>,
     pub age_ms: u64,
+    pub is_above_end: bool,
 }
 
 #[derive(Debug)]
@@ -279,6 +280,7 @@ impl<'a> Sampler<'a> {
                 topic: topic.name.clone(),
                 records: lag.records,
                 age_ms: lag.age_ms,
+                is_above_end: lag.is_above_end,
             });
             if series == Series::Included {
                 let parts = lag.history.series(self.step);

@@ -13,8 +13,8 @@ use quipu_insight::{doctor, flows, queues};
 use quipu_workflow::{Counts, Filter, Flow, FlowState, Listing};
 
 use self::filter::{OVERDUE, PARAMETERS, STEP, UNFINISHED};
+use super::findings::finding;
 use super::instance::{label, permissions};
-use super::overview::finding;
 use crate::parts::{self, ROWS, Tab, Tone, row};
 use crate::shown;
 use crate::url::Url;

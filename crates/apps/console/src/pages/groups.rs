@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
-use quipu_insight::summary::{GroupFigures, STEP, Summary};
+use quipu_insight::summary::{GroupFigures, NAMED_MAX, STEP, Summary};
 
 use crate::parts::{self, Tone, row};
 use crate::viewer::{Reply, Viewer};
@@ -20,9 +21,67 @@ const PACE_STEPS: u32 = 4;
 const TOPICS_SHOWN: usize = 3;
 /// The scale of a trend reaches at least this lag.
 const TREND_FLOOR: f64 = 20.0;
+/// The number of requests for the series of groups that are sent concurrently.
+const SERIES_IN_FLIGHT: usize = 4;
+/// The relative error of the points of a series, which nodes store with single precision.
+const SERIES_ERROR: f64 = 1e-6;
+
+/// How the lag of a group develops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Course {
+    KeepingUp,
+    Growing,
+    Steady,
+    Shrinking,
+    /// It has unread records but no members, and its lag has not changed during its series.
+    Idle,
+    Unknown,
+}
+
+/// Every topic and group. Each group that is behind has its series, which [`course`] needs.
+pub(super) async fn summary(viewer: &Viewer) -> Result<Summary> {
+    let mut summary = Summary::all(viewer.client()).await?;
+    let behind = summary.groups.iter().filter(|(_, group)| tone(group) == Tone::Warning);
+    let names = Vec::from_iter(behind.map(|(name, _)| name.clone()));
+
+    let mut responses = stream::iter(names.chunks(NAMED_MAX))
+        .map(|names| Summary::named(viewer.client(), &[], names))
+        .buffer_unordered(SERIES_IN_FLIGHT);
+    while let Some(response) = responses.try_next().await? {
+        summary.groups.extend(response.groups);
+    }
+    Ok(summary)
+}
+
+pub(super) fn course(group: &GroupFigures) -> Course {
+    match tone(group) {
+        Tone::Good => return Course::KeepingUp,
+        Tone::Note => return Course::Unknown,
+        Tone::Warning | Tone::Broken => {}
+    }
+
+    match pace(group) {
+        None => Course::Unknown,
+        Some(pace) if pace < 0.0 => Course::Growing,
+        Some(pace) if pace > 0.0 => Course::Shrinking,
+        Some(_) if group.members > 0 => Course::Steady,
+        Some(_) => course_without_members(group),
+    }
+}
+
+/// Uses the whole series, because a topic may get less than one record per minute.
+fn course_without_members(group: &GroupFigures) -> Course {
+    let lag = group.lag as f64;
+    let mut points = group.lags.iter().flatten();
+    match points.find(|point| (lag - **point).abs() > lag * SERIES_ERROR) {
+        None => Course::Idle,
+        Some(earlier) if *earlier < lag => Course::Growing,
+        Some(_) => Course::Steady,
+    }
+}
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let summary = Summary::all(viewer.client()).await?;
+    let summary = summary(viewer).await?;
     let buttons = html! { a.button href="/transactions" { "Transactions" } };
     let body = html! {
         (parts::header(None, "Groups", "quipu group list", buttons))
@@ -52,7 +111,7 @@ pub(super) async fn list_section(
     Ok(html! {
         div #tools .tools {
             (parts::name_filter(viewer, "Filter by name"))
-            span.muted { (shown::counted(count, "group")) ", furthest behind first" }
+            span.muted { (shown::counted(count, "group")) ", growing lags first, idle ones last" }
         }
         @if count > 0 {
             (table(&Summary::named(viewer.client(), &[], &names).await?, topic))
@@ -61,13 +120,14 @@ pub(super) async fn list_section(
     })
 }
 
-/// The groups that are behind, the oldest lag first. The others follow by name, so they do not move
-/// with every refresh.
+/// The groups whose lag grows, and then the others that are behind, each the oldest lag first. Those
+/// that keep up follow by name, so they do not move with every refresh. Idle groups are last.
 pub(super) fn by_lag(summary: &Summary) -> Vec<(&String, &GroupFigures)> {
     let mut groups = Vec::from_iter(&summary.groups);
-    groups.sort_by_key(|(_, group)| {
+    groups.sort_by_cached_key(|(_, group)| {
         let lag = if tone(group) == Tone::Good { None } else { Some((group.lag_ms, group.lag)) };
-        Reverse(lag)
+        let course = course(group);
+        (course == Course::Idle, course != Course::Growing, Reverse(lag))
     });
     groups
 }
@@ -83,7 +143,11 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
         );
     }
 
-    let rows = by_lag(summary).into_iter().map(|(name, group)| {
+    table_of("Groups", by_lag(summary))
+}
+
+pub(super) fn table_of(label: &str, groups: Vec<(&String, &GroupFigures)>) -> Markup {
+    let rows = groups.into_iter().map(|(name, group)| {
         let (tone, word) = state(group);
         let topics = html! {
             (shown::list(group.topics.keys().take(TOPICS_SHOWN).map(|it| shown::topic(it))))
@@ -110,7 +174,7 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
         "Members|num s wide",
         "Topics|wide",
     ];
-    parts::table("Groups", &columns, rows)
+    parts::table(label, &columns, rows)
 }
 
 pub(super) fn current(group: &GroupFigures) -> Option<f64> {
@@ -178,7 +242,7 @@ pub(super) fn outlook(group: &GroupFigures) -> Markup {
             Some(pace) if pace > 0.0 => {
                 "in " (shown::age(shown::round(1e3 * group.lag as f64 / pace)))
             }
-            Some(pace) if pace < 0.0 => "no, lag grows",
+            Some(pace) if pace < 0.0 || course(group) == Course::Growing => "no, lag grows",
             Some(_) => "no, lag steady",
             None => span.muted { "not known yet" },
         }

@@ -6,33 +6,29 @@ use maud::{Markup, html};
 use quipu_client::ClusterDescription;
 use quipu_gateway::Result;
 use quipu_insight::doctor::backups::OVERDUE_MS;
-use quipu_insight::doctor::cluster::{self, Sample};
-use quipu_insight::doctor::finding::{Finding, Phrasing, Place, Severity};
-use quipu_insight::doctor::flows;
-use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
-use quipu_insight::doctor::views::Observer;
-use quipu_insight::summary::{GroupFigures, Summary};
+use quipu_insight::summary::Summary;
 use quipu_insight::text;
 use quipu_types::named;
 
-use super::groups;
+use super::groups::{self, Course};
 use crate::parts::{self, Tone, figure};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 use crate::{chart, shown};
 
-/// The length of the lists, and the number of groups that are diagnosed.
+/// The length of the lists.
 const ITEMS_MAX: usize = 5;
-/// The time between the two samples of a diagnosis.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// After this time, the page is shown without the age of the last backup.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time, the page shows the nodes and the last backup as unknown.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let summary = Summary::all(viewer.client()).await?;
-    let lagging_groups = Summary::named(viewer.client(), &[], &furthest_behind(&summary)).await?;
+    let summary = groups::summary(viewer).await?;
     let may_inspect = viewer.session.may("inspect").await;
-    let cluster = if may_inspect { describe_cluster(viewer).await } else { None };
+    let cluster = if may_inspect {
+        cluster_figures(viewer).await
+    } else {
+        html! {}
+    };
 
     let title_suffix = if summary.silent.is_empty() {
         String::new()
@@ -58,7 +54,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         } @else {
             (parts::incomplete_notice(&summary))
         }
-        (totals(&summary, cluster.as_ref()))
+        (totals(&summary, &cluster))
         @if summary.topics.is_empty() {
             (parts::empty(
                 "topics",
@@ -84,34 +80,81 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 }
                 (dead_letters(&summary))
             }
-            h2 {
-                "Groups furthest behind"
-                a href="/groups" { "All groups" }
-            }
-            (groups::table(&lagging_groups, "TOPIC"))
+            (group_lists(viewer, &summary).await?)
         }
     };
     Reply::live("Overview", body)
 }
 
-/// Returns `None` after a failure, which the findings report.
-async fn describe_cluster(viewer: &Viewer) -> Option<ClusterDescription> {
-    match Box::pin(tokio::time::timeout(BACKUP_TIMEOUT, viewer.admin.describe_cluster())).await {
-        Ok(Ok(cluster)) => Some(cluster),
-        _ => None,
+/// The nodes and the last backup. The findings report why they are unknown.
+async fn cluster_figures(viewer: &Viewer) -> Markup {
+    let response = tokio::time::timeout(CLUSTER_TIMEOUT, Box::pin(viewer.admin.describe_cluster()));
+    let Ok(Ok(cluster)) = response.await else {
+        return html! {
+            (figure("Nodes", shown::unknown(), ""))
+            (figure("Last backup", shown::unknown(), ""))
+        };
+    };
+
+    let count = cluster.nodes.len();
+    let down_count = cluster.nodes.iter().filter(|node| !node.is_alive).count();
+    let link = html! { a href="/nodes" { (count - down_count) " of " (count) } };
+    let below = html! {
+        @if down_count > 0 {
+            (Tone::Broken.status(format!("{down_count} down")))
+        } @else {
+            "nodes up"
+        }
+    };
+    html! {
+        (figure("Nodes", link, below))
+        (last_backup(viewer, &cluster))
     }
 }
 
-fn furthest_behind(summary: &Summary) -> Vec<String> {
-    groups::by_lag(summary).into_iter().take(ITEMS_MAX).map(|(name, _)| name.clone()).collect()
+/// The groups that need attention most, and separately those that are idle.
+async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Markup> {
+    let (mut idle, active): (Vec<_>, Vec<_>) = groups::by_lag(summary)
+        .into_iter()
+        .partition(|(_, group)| groups::course(group) == Course::Idle);
+    let idle_count = idle.len();
+    idle.truncate(ITEMS_MAX);
+
+    let names = Vec::from_iter(active.into_iter().take(ITEMS_MAX).map(|(name, _)| name.clone()));
+    let with_trends = Summary::named(viewer.client(), &[], &names).await?;
+
+    Ok(html! {
+        @if !names.is_empty() || idle_count == 0 {
+            h2 {
+                "Groups furthest behind"
+                a href="/groups" { "All groups" }
+            }
+            (groups::table(&with_trends, "TOPIC"))
+        }
+        @if idle_count > 0 {
+            h2 {
+                "Idle groups"
+                span.muted { "They have unread records, but no members and no new records." }
+            }
+            (groups::table_of("Idle groups", idle))
+            @if idle_count > ITEMS_MAX {
+                p.progress {
+                    a href="/groups" {
+                        "And " (shown::number(idle_count - ITEMS_MAX)) " more, at the end of all groups"
+                    }
+                }
+            }
+        }
+    })
 }
 
-fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
+fn totals(summary: &Summary, cluster_figures: &Markup) -> Markup {
     let topics = || summary.topics.values();
     let is_complete = topics().all(|topic| topic.is_complete);
     let complete = |value: String| shown::if_known(is_complete, value);
-    let behind_count =
-        summary.groups.values().filter(|it| groups::tone(it) == Tone::Warning).count();
+    let lagging = || summary.groups.values().filter(|it| groups::tone(it) == Tone::Warning);
+    let idle_count = lagging().filter(|it| groups::course(it) == Course::Idle).count();
+    let behind_count = lagging().count() - idle_count;
     let open: u64 = topics().filter_map(|it| it.dead_letters).sum();
     let rate = if summary.topics.is_empty() {
         Some(0.0)
@@ -140,6 +183,8 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
                     html! {
                         @if behind_count > 0 {
                             (Tone::Warning.status(format!("{behind_count} behind")))
+                        } @else if idle_count > 0 {
+                            (shown::number(idle_count)) " idle"
                         } @else if summary.is_complete() {
                             "none behind"
                         }
@@ -154,13 +199,16 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
                 (figure("Groups", shown::unknown(), ""))
                 (figure("Dead letters", shown::unknown(), ""))
             }
-            @if let Some(cluster) = cluster { (last_backup(cluster)) }
+            (cluster_figures)
         }
     }
 }
 
-fn last_backup(cluster: &ClusterDescription) -> Markup {
-    let Some(last_ms) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
+fn last_backup(viewer: &Viewer, cluster: &ClusterDescription) -> Markup {
+    let Some(last_ms) = cluster.last_backup_ms else {
+        let below = html! { @if !viewer.is_dev { (Tone::Warning.status("none to restore")) } };
+        return figure("Last backup", "never", below);
+    };
     let age = u64::try_from(cluster.time_ms.saturating_sub(last_ms)).unwrap_or(0);
     let below = html! {
         @if age > OVERDUE_MS {
@@ -197,120 +245,4 @@ fn dead_letters(summary: &Summary) -> Markup {
             }
         }
     }
-}
-
-/// The findings of `quipu doctor`. Only the groups furthest behind are examined, so that the cost
-/// does not grow with the cluster.
-pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
-    let names = furthest_behind(&Summary::all(viewer.client()).await?);
-    let sample = async |delay| {
-        tokio::time::sleep(delay).await;
-        Sample::take(&viewer.admin, Observer::Console, Some(names.as_slice())).await
-    };
-    let (first, second) =
-        futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
-
-    let mut findings = cluster::findings(&first, &second);
-    // The two samples are too close in time to show whether a lag grows. Replace their findings
-    // about lag with findings from the last minute of the summary.
-    findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
-    if second.views.has_majority() {
-        let summary = Summary::named(viewer.client(), &[], &names).await?;
-        findings.extend(
-            groups::by_lag(&summary).into_iter().filter_map(|(name, it)| lag_finding(name, it)),
-        );
-    }
-    findings.extend(super::flows::findings(viewer, flows::names(&second.queues)).await);
-
-    findings.sort_by_key(|it| it.severity);
-    for kind in QUEUE_KINDS {
-        truncate_kind(&mut findings, kind);
-    }
-
-    let worst = findings.first().filter(|it| it.severity != Severity::Note);
-    let others = if worst.is_some() { &findings[1..] } else { &findings[..] };
-    Ok(Reply::Part(html! {
-        @if let Some(worst) = worst {
-            (finding(worst))
-        } @else {
-            (Tone::Good.notice(html! {
-                strong { "Healthy" }
-                p.muted {
-                    (shown::counted(second.views.responses.len(), "node"))
-                    " up, and every partition has a leader."
-                }
-            }))
-        }
-        @if !others.is_empty() {
-            details.more {
-                summary { (shown::counted(others.len(), "other finding")) }
-                @for other in others { (finding(other)) }
-            }
-        }
-    }))
-}
-
-/// Keeps only the first findings of a kind, and all findings of other kinds.
-fn truncate_kind(findings: &mut Vec<Finding>, kind: &str) {
-    let mut count = 0;
-    findings.retain(|finding| {
-        if finding.kind != kind {
-            return true;
-        }
-        count += 1;
-        count <= ITEMS_MAX
-    });
-}
-
-fn lag_finding(name: &str, group: &GroupFigures) -> Option<Finding> {
-    if groups::tone(group) != Tone::Warning {
-        return None;
-    }
-
-    let is_growing = groups::pace(group).is_some_and(|pace| pace < 0.0);
-    let severity = if is_growing { Severity::Warning } else { Severity::Note };
-    let growth = if is_growing { ", and its lag grows" } else { "" };
-
-    let what = format!("is {} behind{growth}", shown::age(group.lag_ms));
-    let hint = if group.members == 0 {
-        "it has no members: start its service, or delete the group"
-    } else {
-        "its page shows where, and why"
-    };
-    let advice = format!("{}; {hint}.", shown::counted(group.lag, "unread record"));
-    Some(Finding::predicate(severity, "group-behind", Place::Group(name.to_owned()), what, advice))
-}
-
-pub(super) fn finding(finding: &Finding) -> Markup {
-    let tone = match finding.severity {
-        Severity::Error => Tone::Broken,
-        Severity::Warning => Tone::Warning,
-        Severity::Note => Tone::Note,
-    };
-
-    let url = match &finding.place {
-        Place::Group(name) => Url::group(name),
-        Place::Flow(name) => Url::flow(name).with_all("state", flows::selection(finding)),
-        Place::Transaction(_) => Url::new("/transactions"),
-        Place::Queue { .. } => Url::new("/queues"),
-        Place::Cluster
-        | Place::Node(_)
-        | Place::Nodes(_)
-        | Place::Shards(_)
-        | Place::Path(_)
-        | Place::Other(_) => Url::new("/nodes"),
-    };
-
-    let separator = match finding.phrasing {
-        Phrasing::Labeled => ": ",
-        Phrasing::Predicate => " ",
-    };
-    tone.notice(html! {
-        strong.sentence {
-            a href=(url) { (finding.place) }
-            (separator)
-            (finding.what)
-        }
-        p.muted { (parts::sentence(&finding.advice)) }
-    })
 }

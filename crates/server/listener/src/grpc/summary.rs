@@ -50,8 +50,8 @@ fn encode_group(GroupLoad { name, members, topics, lag_series }: GroupLoad) -> v
     v1::GroupLoad { name, members: saturating_count(members), topics, lag_series }
 }
 
-fn encode_lag(TopicLag { topic, records, age_ms }: TopicLag) -> v1::TopicLag {
-    v1::TopicLag { topic: topic.to_string(), records, age_ms }
+fn encode_lag(TopicLag { topic, records, age_ms, is_above_end }: TopicLag) -> v1::TopicLag {
+    v1::TopicLag { topic: topic.to_string(), records, age_ms, is_above_end }
 }
 
 fn encode_rate(Rate { current, series }: Rate) -> v1::Rate {
