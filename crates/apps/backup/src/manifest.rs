@@ -6,11 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_partition::Transactions;
+use quipu_partition::{PartitionCheckpoint, Transactions};
 use quipu_types::erasure::Erasure;
 use quipu_types::transaction::TransactionKey;
 use quipu_types::{
-    ClusterId, FormatLevel, LeaderEpoch, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
+    ClusterId, FormatLevel, LeaderEpoch, Offset, OffsetGaps, PartitionId, PartitionIndex,
+    TimestampMs, TopicId,
 };
 use serde::{Deserialize, Serialize};
 
@@ -254,6 +255,14 @@ impl Topic {
 }
 
 impl Partition {
+    /// The offsets that earlier restores have left unused. An invalid checkpoint has none;
+    /// [`crate::Repository::end_transactions`] reports it.
+    #[must_use]
+    pub fn gaps(&self) -> OffsetGaps {
+        let state = PartitionCheckpoint::decode(&self.checkpoint);
+        state.map(|state| state.gaps().clone()).unwrap_or_default()
+    }
+
     /// The retained offsets that no object has.
     pub(crate) fn holes(&self) -> Vec<Range<Offset>> {
         let starts = [self.log_start].into_iter().chain(self.objects.iter().map(|it| it.end));

@@ -87,6 +87,7 @@ async fn from_cluster(
 ) -> anyhow::Result<Counts> {
     let client = connect::client(global).await?;
     let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
+    let logs = Box::pin(client.admin().log_starts_and_gaps(topic, &[])).await?;
     crate::transaction::note_hidden_records(&client, topic).await;
     let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
 
@@ -110,8 +111,10 @@ async fn from_cluster(
             client.replay(topic).partitions(partitions).from(from).until(until).open().await?;
         let starts = reader.positions();
         for (index, end) in reader.ends() {
-            if let (Some(start), Some(end)) = (starts.get(&index), end) {
-                writer.expect_records(end.saturating_sub(*start));
+            if let (Some(start), Some(end)) = (starts.get(&index), end)
+                && let Some((_, gaps)) = logs.get(&index)
+            {
+                writer.expect_records(gaps.count(*start..end));
             }
         }
 

@@ -306,6 +306,7 @@ mod tests {
             high_watermark: None,
             size_bytes: None,
             moving_to: None,
+            gaps: <_>::default(),
         }
     }
 

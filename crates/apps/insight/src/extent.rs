@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
-    Client, Copies, Corrupt, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId,
-    framework,
+    Client, Copies, Corrupt, End, Error, ErrorCode, OffsetAt, OffsetGaps, Record, Result, Start,
+    TopicId, framework,
 };
 
 /// Maximum number of partitions of an extent, so that a token fits into a URL or a header.
@@ -79,6 +79,7 @@ pub struct Extent {
     pub topic: Arc<str>,
     pub id: TopicId,
     pub ranges: BTreeMap<u32, Range<u64>>,
+    gaps: BTreeMap<u32, OffsetGaps>,
     pub copies: Copies,
     /// The first undecodable batch that [`Self::take`] has met in each partition.
     pub undecodable: BTreeMap<u32, Arc<Corrupt>>,
@@ -103,19 +104,24 @@ impl Extent {
             )));
         }
 
-        let find = |at| {
-            Box::pin(client.reader(topic).partitions(partitions.to_vec()).from(at).find_starts())
-        };
-        let (starts, ends) = futures::try_join!(find(Start::Earliest), find(Start::Latest))?;
-        let ranges = starts
-            .into_iter()
-            .zip(ends)
-            .map(|((index, start), (_, end))| (index, start..end.max(start)));
+        let admin = client.admin();
+        let at_end = client.reader(topic).partitions(partitions.to_vec()).from(Start::Latest);
+        let ends = Box::pin(at_end.find_starts());
+        let starts = Box::pin(admin.log_starts_and_gaps(topic, partitions));
+        let (ends, starts) = futures::try_join!(ends, starts)?;
+
+        let mut ranges = BTreeMap::new();
+        let mut gaps = BTreeMap::new();
+        for ((index, (start, partition_gaps)), end) in starts.into_iter().zip(ends.into_values()) {
+            ranges.insert(index, start..end.max(start));
+            gaps.insert(index, partition_gaps);
+        }
         Ok(Self {
             client: client.clone(),
             topic: metadata.name.clone(),
             id: metadata.id,
-            ranges: ranges.collect(),
+            ranges,
+            gaps,
             copies: Copies::None,
             undecodable: BTreeMap::new(),
         })
@@ -140,13 +146,24 @@ impl Extent {
         Cursor { topic: self.id, offsets: offsets.collect() }
     }
 
-    /// The number of offsets, which exceeds the number of records after compaction.
-    pub fn len(&self) -> u64 {
-        self.ranges.values().map(|range| range.end - range.start).sum()
+    /// The offsets of a partition that restores have left unused.
+    pub fn gaps(&self, partition: u32) -> OffsetGaps {
+        self.gaps.get(&partition).cloned().unwrap_or_default()
     }
 
+    /// The number of used offsets, which exceeds the number of records after compaction.
+    pub fn len(&self) -> u64 {
+        self.ranges.iter().map(|(index, range)| self.gaps(*index).count(range.clone())).sum()
+    }
+
+    /// The number of used offsets from 0 up to a cursor.
+    pub fn count_before(&self, cursor: &Cursor) -> u64 {
+        cursor.offsets.iter().map(|(index, offset)| self.gaps(*index).count(0..*offset)).sum()
+    }
+
+    /// Whether no offset remains, not even in a gap.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.ranges.values().all(|range| range.start == range.end)
     }
 
     /// Describes the batches of `undecodable` that are before the extent.
@@ -170,9 +187,9 @@ impl Extent {
             }));
         }
 
-        Ok(self.cursor(|_, range| match at {
+        Ok(self.cursor(|index, range| match at {
             Start::Offset(offset) => offset,
-            Start::Last(count) => range.end.saturating_sub(count).max(range.start),
+            Start::Last(count) => self.gaps(index).start_of_last(count, range.end).max(range.start),
             Start::Latest => range.end,
             Start::Earliest | Start::Timestamp(_) | Start::Ago(_) => range.start,
         }))
@@ -200,7 +217,7 @@ impl Extent {
         let mut missed_count = 0;
         for (index, range) in &mut self.ranges {
             let offset = cursor.offsets.get(index).copied().unwrap_or(range.start);
-            missed_count += range.start.saturating_sub(offset);
+            missed_count += self.gaps.get(index).map_or(0, |it| it.count(offset..range.start));
             range.start = offset.clamp(range.start, range.end);
         }
         Ok(missed_count)

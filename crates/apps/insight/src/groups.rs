@@ -48,7 +48,7 @@ pub async fn describe_with_all_partitions(admin: &Admin, name: &str) -> Result<G
                 lag: partition
                     .high_watermark
                     .zip(partition.log_start)
-                    .map(|(end, start)| end.saturating_sub(start)),
+                    .map(|(end, start)| partition.gaps.count(start..end)),
                 lag_ms: None,
             }
         }));

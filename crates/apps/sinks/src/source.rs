@@ -225,8 +225,8 @@ impl Source {
 fn report_gap(sink: &str, event: &ConsumerEvent) {
     if let ConsumerEvent::BelowStart { partition, position, log_start } = event {
         tracing::error!(
-            "sink {sink}: {} events of {partition} from offset {position} were deleted before \
-             they were delivered; increase the topic's retention",
+            "sink {sink}: up to {} events of {partition} from offset {position} were deleted \
+             before they were delivered; increase the topic's retention",
             log_start - position
         );
     } else if let ConsumerEvent::Undecodable { partition, offset, next, reason } = event {

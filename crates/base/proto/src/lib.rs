@@ -24,6 +24,7 @@ mod codec;
 mod enums;
 mod health;
 mod methods;
+mod offset_gaps;
 mod queue;
 mod rpc;
 mod stream;

@@ -220,6 +220,13 @@ impl Settled {
         end.saturating_sub(start).saturating_sub(settled_count)
     }
 
+    /// Like [`Self::count_open`], for a partition with these gaps.
+    #[must_use]
+    pub fn count_open_outside(&self, gaps: &crate::OffsetGaps, log_start: u64, end: u64) -> u64 {
+        let open_in_gaps = gaps.within(log_start..end).map(|it| self.count_open(it.start, it.end));
+        self.count_open(log_start, end).saturating_sub(open_in_gaps.sum())
+    }
+
     fn settle_range(&mut self, mut first: u64, mut end: u64) {
         // Merge the range with all overlapping or adjacent ranges.
         while let Some((&other_first, &other_end)) = self.above.range(..=end).next_back() {

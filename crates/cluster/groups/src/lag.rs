@@ -8,7 +8,7 @@ use futures::StreamExt;
 use quipu_node::{Known, Node, Payload, calls, first_record};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
-use quipu_types::{NodeId, Offset, PartitionId, Progress, TimestampMs};
+use quipu_types::{NodeId, Offset, OffsetGaps, PartitionId, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of concurrent requests to other nodes.
@@ -17,9 +17,10 @@ const REQUESTS_MAX: usize = 16;
 const REQUEST_PARTITIONS_MAX: usize = 1_000;
 
 /// The state of a partition relative to a reader's position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReaderLag {
     pub(crate) progress: Progress,
+    pub(crate) gaps: OffsetGaps,
     /// The first offset at which there are records for the reader. Compaction has removed all
     /// records between the position and this offset.
     pub(crate) next_record: Offset,
@@ -28,12 +29,12 @@ pub(crate) struct ReaderLag {
 }
 
 impl ReaderLag {
-    /// An upper bound on the number of unread records: the offsets from the position, or from the
-    /// next existing record if that is later, to the high watermark.
+    /// An upper bound on the number of unread records: the used offsets from the position, or from
+    /// the next existing record if that is later, to the high watermark.
     pub(crate) fn lag(&self, position: Option<Offset>) -> u64 {
         let first_stored = self.progress.log_start().max(self.next_record);
         let first_unread = position.unwrap_or_default().max(first_stored);
-        self.progress.high_watermark().get().saturating_sub(first_unread.get())
+        self.gaps.count(first_unread.get()..self.progress.high_watermark().get())
     }
 
     /// Age of the oldest unread record. Unit: milliseconds.
@@ -134,7 +135,7 @@ async fn local_lags(positions: Vec<(PartitionHandle, Option<Offset>)>) -> LagRes
             let (next_record, oldest_unread) = first_record(&handle, position);
             // A batch without a timestamp has -1.
             let oldest_unread = oldest_unread.filter(|written| written.get() >= 0);
-            (handle.id(), ReaderLag { progress, next_record, oldest_unread })
+            (handle.id(), ReaderLag { progress, gaps: handle.gaps(), next_record, oldest_unread })
         });
         partition_lags.collect()
     };
@@ -154,7 +155,12 @@ mod tests {
     fn reader_lag(start: u64, end: u64) -> ReaderLag {
         let progress = Progress::new(Offset::new(start), Offset::new(end));
         let next_record = Offset::new(start);
-        ReaderLag { progress, next_record, oldest_unread: Some(TimestampMs::new(1_000)) }
+        ReaderLag {
+            progress,
+            gaps: OffsetGaps::NONE,
+            next_record,
+            oldest_unread: Some(TimestampMs::new(1_000)),
+        }
     }
 
     #[test]
@@ -170,7 +176,7 @@ mod tests {
             (20, 20),
             "records below the log start do not count"
         );
-        let compacted = ReaderLag { next_record: Offset::new(30), ..reader_lag };
+        let compacted = ReaderLag { next_record: Offset::new(30), ..reader_lag.clone() };
         assert_eq!(
             (compacted.lag(None), compacted.lag(at(25))),
             (0, 0),
@@ -192,7 +198,7 @@ mod tests {
         assert_eq!(LagRequest::decode(request.encode().slice(1..)), None);
         let none = ReaderLag { oldest_unread: None, ..reader_lag(0, 0) };
         let response = vec![(partition(1), reader_lag(4, 9)), (partition(2), none)];
-        assert_eq!(response.encode().len(), 1 + 24 + 22);
+        assert_eq!(response.encode().len(), 1 + 25 + 23);
         assert_eq!(LagResponse::decode(response.encode()), Some(response.clone()));
         assert_eq!(LagResponse::decode(response.encode().slice(3..)), None);
     }

@@ -12,7 +12,7 @@ use quipu_node::history::step_at;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::dead_letters::{self, Settled};
-use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicId};
+use quipu_types::{Offset, OffsetGaps, PartitionId, ShardId, TimestampMs, TopicId};
 
 use crate::admin::positions;
 use crate::classic::{ClassicView, Leadership};
@@ -340,11 +340,11 @@ impl Sample {
 
     /// Number of records of a partition that remain to be read or settled.
     fn open_records(&self, partition: PartitionId, reader_lag: &ReaderLag) -> u64 {
-        let start = reader_lag.progress.log_start();
+        let start = reader_lag.progress.log_start().max(reader_lag.next_record);
         let end = reader_lag.progress.high_watermark();
         match self.settled.get(&partition) {
             // Markers and aborted records before the first open dead letter do not count.
-            Some(settled) => settled.count_open(start.max(reader_lag.next_record).get(), end.get()),
+            Some(settled) => settled.count_open_outside(&reader_lag.gaps, start.get(), end.get()),
             None => reader_lag.lag(self.positions.get(&partition).copied().flatten()),
         }
     }
@@ -401,7 +401,7 @@ impl GroupMeter {
             let position = sample.positions.get(partition).copied().flatten();
             let counted = self.counted_losses.get(partition).copied();
             let start = reader_lag.progress.log_start();
-            if let Some(lost) = newly_lost(position, counted, start) {
+            if let Some(lost) = newly_lost(position, counted, start, &reader_lag.gaps) {
                 tracing::warn!(group = self.label, %partition, lost, position = ?position,
                     log_start = %start, "records were removed before the group read them");
                 self.unread.increment(lost);
@@ -457,9 +457,15 @@ fn by_topic(
 
 /// The number of records that were deleted unread since the last count, or `None` if there are
 /// none.
-fn newly_lost(position: Option<Offset>, counted: Option<Offset>, start: Offset) -> Option<u64> {
+fn newly_lost(
+    position: Option<Offset>,
+    counted: Option<Offset>,
+    start: Offset,
+    gaps: &OffsetGaps,
+) -> Option<u64> {
     let from = position?.max(counted.unwrap_or(Offset::ZERO));
-    (start > from).then(|| start.get() - from.get())
+    let lost = gaps.count(from.get()..start.get());
+    (lost > 0).then_some(lost)
 }
 
 fn to_f64(count: u64) -> f64 {
@@ -479,6 +485,10 @@ mod tests {
 
     #[test]
     fn each_lost_record_is_counted_once() {
+        let gaps = OffsetGaps::from_iter([100..200, 203..300]);
+        let newly_lost = |position, counted, start| newly_lost(position, counted, start, &gaps);
+        assert_eq!(newly_lost(at(100), None, Offset::new(200)), None, "only a gap was deleted");
+        assert_eq!(newly_lost(at(99), None, Offset::new(300)), Some(4));
         assert_eq!(newly_lost(at(5), None, Offset::new(5)), None);
         assert_eq!(newly_lost(at(5), None, Offset::new(9)), Some(4));
         assert_eq!(newly_lost(at(5), at(9), Offset::new(9)), None);
@@ -503,6 +513,7 @@ mod tests {
         };
         let reader_lag = |end, written: i64| ReaderLag {
             progress: Progress::new(Offset::new(0), Offset::new(end)),
+            gaps: OffsetGaps::NONE,
             next_record: Offset::ZERO,
             oldest_unread: Some(TimestampMs::new(written)),
         };

@@ -114,9 +114,11 @@ async fn execute(local: &Node, shard: &Shard, mut actions: BTreeMap<PartitionId,
         let (Some(topic), Some(cut)) = (topic, cut) else { continue };
 
         tracing::info!(topic = %topic.name, %partition, ?cut, "deleted old records");
+        let gaps = shard.partition(partition).map(|handle| handle.gaps()).unwrap_or_default();
+        let (records_by_age, records_by_size) = cut.records_outside(&gaps);
         let metrics = local.metrics.topic(topic);
-        metrics.count_deleted(DeletionReason::Age, cut.records_by_age, cut.bytes_by_age);
-        metrics.count_deleted(DeletionReason::Size, cut.records_by_size, cut.bytes_by_size);
+        metrics.count_deleted(DeletionReason::Age, records_by_age, cut.bytes_by_age);
+        metrics.count_deleted(DeletionReason::Size, records_by_size, cut.bytes_by_size);
     }
 }
 

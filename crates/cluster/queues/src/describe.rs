@@ -74,18 +74,19 @@ impl Queues {
             let capacity = led.as_ref().map_or(usize::MAX, |led| led.shard_capacity());
             let holders = led.as_ref().map(|led| led.holders.lock());
             let log = handle.progress();
+            let gaps = handle.gaps();
             let last_stable = handle.last_stable();
             let state = handle.queues().borrow();
             let now = self.node.cluster_time();
 
             let end = log.high_watermark();
             // A new queue is described as it will start.
-            let mut summary = state.describe(id, now, end, capacity).unwrap_or_else(|| {
+            let mut summary = state.describe(id, now, end, capacity, &gaps).unwrap_or_else(|| {
                 let cursor = queue.start(partition.index).clamp(log.log_start(), end);
                 Summary {
                     cursor,
                     floor: cursor,
-                    backlog: end.get() - cursor.get(),
+                    backlog: gaps.count(cursor.get()..end.get()),
                     ..Summary::default()
                 }
             });

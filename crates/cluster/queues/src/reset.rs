@@ -32,7 +32,8 @@ impl Queues {
         }
 
         let to = start.max(log.log_start());
-        let replayed = led.state().get(queue.id).map_or(0, |it| it.settled_max(to));
+        let gaps = led.handle.gaps();
+        let replayed = led.state().get(queue.id).map_or(0, |it| it.settled_max(to, &gaps));
         if !is_validate_only {
             let epoch = epoch(&led, queue.id)?;
             let command =
@@ -116,7 +117,10 @@ async fn apply(led: &LedPartition, command: Command, deadline: Deadline) -> Resu
 
 fn purge_count(led: &LedPartition, subject: Subject<'_>) -> Result<PurgeCount, RouteError> {
     let log = stable_log(&led.handle);
+    let gaps = led.handle.gaps();
     let state = led.state();
     let waiting = state.get(subject.id).and_then(|queue| led.counted(subject.id, queue));
-    state.purge_count(subject, led.node.cluster_time(), log, waiting).ok_or(RouteError::NotReady)
+    state
+        .purge_count(subject, led.node.cluster_time(), log, waiting, &gaps)
+        .ok_or(RouteError::NotReady)
 }

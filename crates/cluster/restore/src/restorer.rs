@@ -432,7 +432,7 @@ impl Restorer {
 
         // An earlier attempt may have stored a part of the gap.
         let gap_start = end.max(state.progress().high_watermark());
-        state.skip_offsets(offset_gap);
+        state.leave_gap(offset_gap);
         let gap_end = state.progress().high_watermark();
         // The gap is queued before the adoption, so both can share a flush. If batches are missing,
         // it has no effect, and the adoption fails.

@@ -1,7 +1,7 @@
 //! Counts the records that a purge would drop and keep.
 
 use quipu_types::queue::PurgePreview;
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 
 use crate::index::Index;
 use crate::job::{Job, Log, Meter, Need};
@@ -28,10 +28,11 @@ impl Queues {
         now: TimestampMs,
         log: Progress,
         waiting: Option<Waiting>,
+        gaps: &OffsetGaps,
     ) -> Option<PurgeCount> {
         let queue = self.get(subject.id)?;
         let end = log.high_watermark();
-        let mut summary = self.describe(subject.id, now, end, usize::MAX)?;
+        let mut summary = self.describe(subject.id, now, end, usize::MAX, gaps)?;
         summary.add_delays(queue, waiting, now, log.log_start());
 
         let Summary { backlog, ready, locked, retrying, blocked, delayed, .. } = summary;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_types::queue::{Handling, QueueId, SettleOutcome, Verdict};
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Delivery, Rules, Settlement};
@@ -92,10 +92,10 @@ impl Queue {
 
     /// An upper bound on the number of settled records from `start` on, which a reset replays.
     #[must_use]
-    pub fn settled_max(&self, start: Offset) -> u64 {
+    pub fn settled_max(&self, start: Offset, gaps: &OffsetGaps) -> u64 {
         let end = self.cursor().max(start);
         let unsettled = self.entries.all().range(start..end).count() as u64;
-        end.get() - start.get() - unsettled
+        gaps.count(start.get()..end.get()).saturating_sub(unsettled)
     }
 
     /// The records from this offset on have a complete count of deliveries.
@@ -217,7 +217,7 @@ impl Queue {
 
     /// Counts the trimmed entries and backlog as lost. The state does not tell how many delayed and
     /// parked records were trimmed, so the census and the sweep count those.
-    pub(crate) fn trim(&mut self, log_start: Offset) {
+    pub(crate) fn trim(&mut self, log_start: Offset, gaps: &OffsetGaps) {
         if self.floor() >= log_start {
             return;
         }
@@ -232,7 +232,7 @@ impl Queue {
         }
 
         if cursor < log_start {
-            self.count_lost(log_start.get() - cursor.get());
+            self.count_lost(gaps.count(cursor.get()..log_start.get()));
             self.position.cursor = log_start;
             self.raise_version();
         }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quipu_types::limits::{QUEUE_CALL_ITEMS_MAX, TOPIC_QUEUES_MAX};
 use quipu_types::queue::QueueId;
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
@@ -262,9 +262,9 @@ impl Queues {
     }
 
     /// Removes the records below a new log start, and counts the unsettled ones as lost.
-    pub fn trim(&mut self, log_start: Offset) {
+    pub fn trim(&mut self, log_start: Offset, gaps: &OffsetGaps) {
         for queue in self.by_id.values_mut() {
-            queue.trim(log_start);
+            queue.trim(log_start, gaps);
             if self.renewed_count > 0 {
                 // A job from before the renewal may find neither the old marker nor the new one.
                 queue.raise_version();

@@ -5,7 +5,7 @@ use quipu_types::queue::{
     DUE_HEADER, Handling, QueueId, QueueSettings, SettleOutcome, TYPE_HEADER, Verdict,
 };
 use quipu_types::record::{Record, RecordHeader};
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 
 use super::*;
 
@@ -70,7 +70,7 @@ impl Rig {
         while let Some(command) = self.plan(id, Offset::new(end), record) {
             assert_eq!(self.queues.apply(&command, log()).reply, Reply::Done);
         }
-        self.queues.describe(id, self.now, Offset::new(end), usize::MAX).unwrap()
+        self.queues.describe(id, self.now, Offset::new(end), usize::MAX, &OffsetGaps::NONE).unwrap()
     }
 
     fn receive(&mut self) -> Vec<Delivery> {
@@ -195,7 +195,7 @@ fn a_queue_starts_within_the_log_and_loses_only_its_own_records() {
     let starts = [0, 20, 99].map(|start| (QueueId::new(start + 1), Offset::new(start)));
     let mut queues = Queues::default();
     queues.apply(&Command::Sync { counter: 0, queues: starts.to_vec() }, log);
-    queues.trim(Offset::new(15));
+    queues.trim(Offset::new(15), &OffsetGaps::NONE);
     let found = starts.map(|(id, _)| queues.get(id).unwrap());
     assert_eq!(found.map(|it| (it.cursor().get(), it.lost())), [(15, 5), (20, 0), (30, 0)]);
     assert_eq!(queues.handling(starts[1].0, Offset::new(19)), Some(Handling::Unknown));

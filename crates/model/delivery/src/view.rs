@@ -1,7 +1,7 @@
 //! What operators see of a queue.
 
 use quipu_types::queue::{EntryState, QueueId};
-use quipu_types::{Offset, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, TimestampMs};
 
 use crate::entry::{Entry, Phase};
 use crate::queue::Queue;
@@ -127,7 +127,7 @@ impl Queue {
 }
 
 impl Queues {
-    /// Scans the entries of a queue. The parameters are those of [`Self::wants_admission`].
+    /// Scans the entries of a queue. For the parameters, see [`Self::wants_admission`].
     #[must_use]
     pub fn describe(
         &self,
@@ -135,9 +135,10 @@ impl Queues {
         now: TimestampMs,
         high_watermark: Offset,
         shard_capacity: usize,
+        gaps: &OffsetGaps,
     ) -> Option<Summary> {
         let queue = self.get(id)?;
-        let backlog = high_watermark.get().saturating_sub(queue.cursor().get());
+        let backlog = gaps.count(queue.cursor().get()..high_watermark.get());
         let oldest_ready_at = queue.entries.ready(now).next().map(|(time, _)| time);
         let parked = queue.entries.parked();
         let deferred_entries =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_proto::v1;
-use quipu_types::{ErrorCode, NodeId, ShardId, TopicId};
+use quipu_types::{ErrorCode, NodeId, OffsetGaps, ShardId, TopicId};
 
 use crate::call::{Call, Target};
 use crate::queue::Queues;
@@ -376,6 +376,34 @@ impl Admin {
         partitions: &[u32],
         at: OffsetAt,
     ) -> Result<BTreeMap<u32, Option<OffsetFound>>> {
+        let lookups = self.look_up_offsets(topic, partitions, at).await?;
+        Ok(lookups.into_iter().map(|(index, lookup)| (index, lookup.found)).collect())
+    }
+
+    /// The log start of each partition, and the gaps with which to count its events. An empty list
+    /// means all partitions.
+    ///
+    /// # Errors
+    /// As [`Self::list_offsets`].
+    pub async fn log_starts_and_gaps(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+    ) -> Result<BTreeMap<u32, (u64, OffsetGaps)>> {
+        let mut results = BTreeMap::new();
+        for (index, lookup) in self.look_up_offsets(topic, partitions, OffsetAt::Earliest).await? {
+            let log_start = lookup.found.map_or(0, |found| found.offset);
+            results.insert(index, (log_start, lookup.gaps));
+        }
+        Ok(results)
+    }
+
+    async fn look_up_offsets(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        at: OffsetAt,
+    ) -> Result<BTreeMap<u32, offsets::Lookup>> {
         let mut topic = self.shared.topic(topic).await?;
         // The topic may have grown since it was cached.
         if partitions.iter().any(|index| *index >= topic.partitions()) {

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use quipu_types::PartitionId;
+use quipu_types::{OffsetGaps, PartitionId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::copies::Copies;
@@ -435,8 +435,14 @@ struct Watcher {
 }
 
 impl Observer for Watcher {
-    fn on_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64) {
-        self.table.set_high_watermark(id, generation, high_watermark);
+    fn on_high_watermark(
+        &self,
+        id: PartitionId,
+        generation: u64,
+        high_watermark: u64,
+        gaps: OffsetGaps,
+    ) {
+        self.table.set_high_watermark(id, generation, high_watermark, gaps);
     }
 
     fn on_out_of_range(&self, reason: &OffsetOutOfRange) {

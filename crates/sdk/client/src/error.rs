@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::{Effect, ErrorCode, Retry};
+use quipu_types::{Effect, ErrorCode, OffsetGaps, Retry};
 
 use crate::metrics::SkipReason;
 
@@ -111,6 +111,8 @@ pub struct OffsetOutOfRange {
     pub log_start: u64,
     /// Next offset to be written.
     pub high_watermark: u64,
+    /// The offsets that restores have left unused.
+    pub gaps: OffsetGaps,
 }
 
 impl OffsetOutOfRange {
@@ -120,22 +122,28 @@ impl OffsetOutOfRange {
         self.offset < self.log_start
     }
 
+    /// The number of events that were removed before they were read.
+    #[must_use]
+    pub fn removed_events(&self) -> u64 {
+        self.gaps.count(self.offset..self.log_start)
+    }
+
     /// The number of events that are skipped by continuing at `next`, by reason.
-    pub(crate) const fn skipped(&self, next: u64) -> [(SkipReason, u64); 2] {
+    pub(crate) fn skipped(&self, next: u64) -> [(SkipReason, u64); 2] {
         let kept_from = if self.is_below_start() { self.log_start } else { self.offset };
         [
-            (SkipReason::Removed, kept_from - self.offset),
-            (SkipReason::Reset, next.saturating_sub(kept_from)),
+            (SkipReason::Removed, self.removed_events()),
+            (SkipReason::Reset, self.gaps.count(kept_from..next)),
         ]
     }
 }
 
 impl fmt::Display for OffsetOutOfRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { topic, partition, offset, log_start, high_watermark } = self;
+        let Self { topic, partition, offset, log_start, high_watermark, .. } = self;
         let code = ErrorCode::OffsetOutOfRange;
         if self.is_below_start() {
-            let removed_events = log_start - offset;
+            let removed_events = self.removed_events();
             write!(
                 f,
                 "{code} offset {offset} of {topic}/{partition} is below the log start {log_start}: \

@@ -107,7 +107,8 @@ pub use quipu_types::health;
 pub use quipu_types::partition_for_key;
 pub use quipu_types::record::{Codec, RecordHeader};
 pub use quipu_types::{
-    Acks, Effect, Enforcement, ErrorCode, NodeId, Retry, Secret, ShardId, TimestampMs, TopicId,
+    Acks, Effect, Enforcement, ErrorCode, NodeId, OffsetGaps, Retry, Secret, ShardId, TimestampMs,
+    TopicId,
 };
 pub use reader::{OutOfRange, Reader, ReaderBuilder};
 pub use record::{NewRecord, Receipt, Record, TopicPartition};

@@ -8,7 +8,7 @@ use quipu_delivery::{Command, MemoryIndex, Queues, Renewal, Reply, Waiting};
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::stream::{Hold, Labelled};
 use quipu_types::{
-    ErrorCode, LeaderEpoch, Offset, ProducerId, QueueId, Sequence, TimestampMs, limits,
+    ErrorCode, LeaderEpoch, Offset, OffsetGaps, ProducerId, QueueId, Sequence, TimestampMs, limits,
 };
 
 pub(crate) use self::jobs::subject;
@@ -219,7 +219,7 @@ impl Partition {
         self.renew_cancellations(before);
         self.log_start = self.log_start.max(before);
         self.batches.drain(..self.batches_below(before));
-        self.queues.trim(Offset::new(self.log_start));
+        self.queues.trim(Offset::new(self.log_start), &OffsetGaps::NONE);
         Ok(self.log_start)
     }
 

@@ -14,9 +14,9 @@ use quipu_client::{
     Admin, Client, Codec, Delivery, End, Error, GroupOffset, NewRecord, OutOfRange, Producer,
     Reader, Record, Result, Start, TopicPartition, framework,
 };
-use quipu_types::ErrorCode;
 use quipu_types::dead_letters::{GROUP, Settled, TOPIC_SUFFIX};
 use quipu_types::limits::OFFSET_METADATA_BYTES_MAX;
+use quipu_types::{ErrorCode, OffsetGaps};
 use serde::Serialize;
 
 mod failure;
@@ -158,10 +158,10 @@ impl DeadLetters {
 
             let mut open = 0;
             let mut kept = 0;
-            for (index, Range { start, end }) in partitions {
+            for (index, (Range { start, end }, gaps)) in partitions {
                 let settled = settled.get(&index).cloned().unwrap_or_default();
-                open += settled.count_open(start, end);
-                kept += end.saturating_sub(start);
+                open += settled.count_open_outside(&gaps, start, end);
+                kept += gaps.count(start..end);
             }
             letter_topics.push(DeadLetterTopic { topic: topic.to_string(), open, kept });
         }
@@ -358,7 +358,9 @@ impl DeadLetters {
             fetch_positions(&admin).await?.into_keys().map(|it| it.topic).collect();
         for topic in topics.iter().filter(|it| letter_topics.contains(it.as_str())) {
             let settled_before = self.fetch_settled(topic).await?;
-            for (index, Range { start, end }) in Box::pin(retained_offsets(&admin, topic)).await? {
+            for (index, (Range { start, end }, _)) in
+                Box::pin(retained_offsets(&admin, topic)).await?
+            {
                 let location = TopicPartition::new(Arc::<str>::from(topic.as_str()), index);
                 let from = settled_before.get(&index).map_or(0, Settled::first_open).max(start);
                 if from >= end {
@@ -606,8 +608,11 @@ async fn fetch_positions(admin: &Admin) -> Result<BTreeMap<TopicPartition, Group
     }
 }
 
-/// The offsets that each partition of a topic retains.
-async fn retained_offsets(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
+/// The offsets that each partition of a topic retains, and its offset gaps.
+async fn retained_offsets(
+    admin: &Admin,
+    topic: &str,
+) -> Result<BTreeMap<u32, (Range<u64>, OffsetGaps)>> {
     let mut topics = [admin.describe_topic(topic).await?];
     leaders::complete_topics(admin, &mut topics).await;
 
@@ -624,7 +629,7 @@ async fn retained_offsets(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Ra
             );
             return Err(Error::local(ErrorCode::LeaderUnknown, text));
         };
-        bounds.insert(partition.index, start..end);
+        bounds.insert(partition.index, (start..end, partition.gaps.clone()));
     }
     Ok(bounds)
 }

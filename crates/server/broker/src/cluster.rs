@@ -8,8 +8,8 @@ use quipu_metadata::{Image, NodeState, TopicRecord};
 use quipu_runtime::Deadline;
 use quipu_types::health::Problem;
 use quipu_types::{
-    ClusterId, FormatLevel, LevelRange, LogIndex, MetadataVersion, NodeId, PartitionId, ShardId,
-    Term, TopicId,
+    ClusterId, FormatLevel, LevelRange, LogIndex, MetadataVersion, NodeId, OffsetGaps, PartitionId,
+    ShardId, Term, TopicId,
 };
 
 use crate::Broker;
@@ -321,6 +321,12 @@ impl Broker {
             Some(MoveView { shard, from: record.voter_nodes().collect(), to })
         });
         moves.collect()
+    }
+
+    /// The offset gaps of a partition. There are none if this node has no replica.
+    pub(crate) fn local_gaps(&self, partition: PartitionId, shard: ShardId) -> OffsetGaps {
+        let handle = self.node.shards.get(shard).and_then(|shard| shard.partition(partition));
+        handle.map(|handle| handle.gaps()).unwrap_or_default()
     }
 
     /// The bounds and the size of a partition as this node's replica knows them.

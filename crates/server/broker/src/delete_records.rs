@@ -145,7 +145,8 @@ impl Broker {
         };
         match outcome {
             Outcome::Trimmed(progress) => {
-                let records = progress.log_start().get().saturating_sub(log_start.get());
+                let gaps = self.local_gaps(partition, shard);
+                let records = gaps.count(log_start.get()..progress.log_start().get());
                 self.count_deleted(partition, records);
                 Ok(progress.log_start())
             }

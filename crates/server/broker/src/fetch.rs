@@ -14,7 +14,7 @@ use quipu_consensus::RaftGroupStatus;
 use quipu_node::{Known, long_poll};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
-    NodeId, Offset, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits,
+    NodeId, Offset, OffsetGaps, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits,
 };
 use tokio::sync::watch;
 
@@ -98,6 +98,8 @@ pub struct FetchedPartition {
     pub topic: TopicId,
     /// The partition's index.
     pub partition: PartitionIndex,
+    /// The offsets that restores have left unused.
+    pub gaps: OffsetGaps,
     /// What was read.
     pub result: Result<FetchedBatches, FetchError>,
 }
@@ -230,7 +232,8 @@ impl Broker {
         command: &FetchCommand,
     ) -> Position<Source> {
         let state = self.open_reader(known, position, command).map_err(FetchError::from);
-        Position { topic: position.topic, partition: position.partition, state }
+        let gaps = state.as_ref().map(Reader::gaps).unwrap_or_default();
+        Position { topic: position.topic, partition: position.partition, gaps, state }
     }
 
     fn open_reader(
@@ -369,6 +372,7 @@ async fn read_available(mut fetch: Fetch<Source>) -> Fetch<Source> {
 pub(crate) struct Position<R> {
     topic: TopicId,
     partition: PartitionIndex,
+    gaps: OffsetGaps,
     state: Result<Reader<R>, FetchError>,
 }
 
@@ -490,7 +494,12 @@ impl<R: Readable> Fetch<R> {
                 Ok(_) => return None,
                 Err(error) => Err(error),
             };
-            Some(FetchedPartition { topic: position.topic, partition: position.partition, result })
+            Some(FetchedPartition {
+                topic: position.topic,
+                partition: position.partition,
+                gaps: position.gaps,
+                result,
+            })
         });
         partitions.collect()
     }

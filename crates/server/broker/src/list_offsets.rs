@@ -7,7 +7,7 @@ use quipu_node::{BoundsError, Known};
 use quipu_partition::ReadError;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
-    Offset, OperationError, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId,
+    Offset, OffsetGaps, OperationError, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId,
 };
 
 use crate::Broker;
@@ -41,12 +41,14 @@ pub struct OffsetQuery {
 }
 
 /// The result of a lookup. It has no offset if no record is at or after the requested time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FoundOffset {
     /// The offset.
     pub offset: Option<Offset>,
     /// Its timestamp, for lookups by time.
     pub timestamp: Option<TimestampMs>,
+    /// The partition's offset gaps, except for lookups by time.
+    pub gaps: OffsetGaps,
 }
 
 /// The reason why an offset lookup failed. Reads have no side effects.
@@ -131,7 +133,9 @@ impl Broker {
         let shard = self.node.led_shard(route.shard)?;
         let handle = route.find(&shard)?;
 
-        let without_timestamp = |offset| FoundOffset { offset: Some(offset), timestamp: None };
+        let gaps = handle.gaps();
+        let without_timestamp =
+            |offset| FoundOffset { offset: Some(offset), timestamp: None, gaps };
         let end = match query.isolation {
             Isolation::Committed => handle.last_stable(),
             Isolation::Uncommitted => handle.progress().high_watermark(),
@@ -159,10 +163,12 @@ async fn find_by_time(
     end: Offset,
 ) -> Result<FoundOffset, ListOffsetsError> {
     match run_blocking(find).await.expect("the blocking lookup does not panic") {
-        Ok(Some((offset, timestamp))) if offset < end => {
-            Ok(FoundOffset { offset: Some(offset), timestamp: Some(timestamp) })
-        }
-        Ok(_) => Ok(FoundOffset { offset: None, timestamp: None }),
+        Ok(Some((offset, timestamp))) if offset < end => Ok(FoundOffset {
+            offset: Some(offset),
+            timestamp: Some(timestamp),
+            gaps: OffsetGaps::NONE,
+        }),
+        Ok(_) => Ok(FoundOffset::default()),
         Err(error) => {
             let cause = error.to_string();
             Err(match error {

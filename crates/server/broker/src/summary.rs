@@ -210,7 +210,8 @@ impl<'a> Sampler<'a> {
             let progress = handle.progress();
             led_indexes.push(handle.id().index);
             written_records += progress.high_watermark().get();
-            records += progress.high_watermark().get() - progress.log_start().get();
+            records +=
+                handle.gaps().count(progress.log_start().get()..progress.high_watermark().get());
             bytes += handle.size_bytes();
         }
         let led_partitions = led_indexes.len();

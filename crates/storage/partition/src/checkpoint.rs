@@ -10,7 +10,8 @@ use quipu_types::limits::{PARTITION_BATCHES_KEPT, PARTITION_PRODUCERS_MAX};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::transaction::{ParticipantCommand, TransactionKey, TransactionResult};
 use quipu_types::{
-    LeaderEpoch, Offset, ProducerEpoch, ProducerId, Progress, QueueId, Sequence, TimestampMs,
+    LeaderEpoch, Offset, OffsetGaps, ProducerEpoch, ProducerId, Progress, QueueId, Sequence,
+    TimestampMs,
 };
 
 use crate::floor::Floor;
@@ -26,6 +27,10 @@ const QUEUES_SECTION: u8 = 1;
 const SLOTS_SECTION: u8 = 2;
 /// The kind of the section that holds the transactions. Persisted; never reuse.
 const TRANSACTIONS_SECTION: u8 = 3;
+/// The kind of the section that holds the offset gaps. Persisted; never reuse.
+const GAPS_SECTION: u8 = 4;
+/// Size of the start and the end of an offset gap.
+const GAP_BYTES: usize = 2 * size_of::<u64>();
 /// Size of a section's kind and length.
 const SECTION_HEADER_BYTES: usize = size_of::<u8>() + size_of::<u32>();
 /// Size of the version and the three reserved bytes after it.
@@ -54,6 +59,7 @@ pub struct PartitionCheckpoint {
     pub(crate) queues: Arc<Queues>,
     pub(crate) slots: Slots,
     pub(crate) transactions: Arc<Transactions>,
+    pub(crate) gaps: OffsetGaps,
 }
 
 impl Default for PartitionCheckpoint {
@@ -66,6 +72,7 @@ impl Default for PartitionCheckpoint {
             queues: Arc::default(),
             slots: Slots::default(),
             transactions: Arc::default(),
+            gaps: OffsetGaps::NONE,
         });
         EMPTY.clone()
     }
@@ -109,7 +116,8 @@ impl PartitionCheckpoint {
     pub const BYTES_MAX: usize = HEADER_BYTES
         + PARTITION_PRODUCERS_MAX * PRODUCER_BYTES
         + 3 * PARTITION_BATCHES_KEPT * BATCH_BYTES
-        + 3 * SECTION_HEADER_BYTES
+        + 4 * SECTION_HEADER_BYTES
+        + OffsetGaps::RANGES_MAX * GAP_BYTES
         + Transactions::BYTES_MAX
         + Slots::BYTES_MAX
         + quipu_delivery::STATE_BYTES_MAX
@@ -179,7 +187,7 @@ impl PartitionCheckpoint {
     /// Like [`Self::follow`], for [`crate::Partition::apply_trim`].
     pub fn follow_trim(&mut self, to: Offset) {
         self.progress.advance_log_start_to(to);
-        Arc::make_mut(&mut self.queues).trim(self.progress.log_start());
+        Arc::make_mut(&mut self.queues).trim(self.progress.log_start(), &self.gaps);
     }
 
     /// Ends every open transaction. Returns their markers as stored batches, which must be appended
@@ -235,6 +243,19 @@ impl PartitionCheckpoint {
         self.end = end_without_file(self.progress);
     }
 
+    /// Like [`Self::skip_offsets`], and records the offsets as a gap.
+    pub fn leave_gap(&mut self, count: u64) {
+        let start = self.progress.high_watermark();
+        self.skip_offsets(count);
+        self.gaps.push(start.get()..self.progress.high_watermark().get());
+    }
+
+    /// The offsets that restores have left unused.
+    #[must_use]
+    pub fn gaps(&self) -> &OffsetGaps {
+        &self.gaps
+    }
+
     /// Clears the producer table.
     pub fn forget_producers(&mut self) {
         self.producers = Arc::default();
@@ -264,7 +285,7 @@ impl PartitionCheckpoint {
     /// Never, because the size of the producer table is bounded.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let Self { progress, end, producers, queues, slots, transactions } = self;
+        let Self { progress, end, producers, queues, slots, transactions, gaps } = self;
 
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
@@ -289,6 +310,9 @@ impl PartitionCheckpoint {
         }
         if let Some(transactions) = transactions.encode() {
             put_section(&mut bytes, TRANSACTIONS_SECTION, &transactions);
+        }
+        if !gaps.ranges().is_empty() {
+            put_section(&mut bytes, GAPS_SECTION, &encode_gaps(gaps));
         }
 
         bytes.put_u32(crc32c::crc32c(&bytes));
@@ -321,6 +345,7 @@ impl PartitionCheckpoint {
         let queues = get_queues(&mut fields, progress)?;
         let slots = get_slots(&mut fields, end.next)?;
         let transactions = get_transactions(&mut fields, end.next)?;
+        let gaps = get_gaps(&mut fields, end.next)?;
 
         if fields.has_remaining() {
             return Err(inconsistent("length"));
@@ -332,6 +357,7 @@ impl PartitionCheckpoint {
             queues: Arc::new(queues),
             slots,
             transactions: Arc::new(transactions),
+            gaps,
         })
     }
 }
@@ -423,6 +449,28 @@ fn get_transactions(
         return Ok(Transactions::default());
     };
     Transactions::decode(section, high_watermark).ok_or_else(|| inconsistent("transactions"))
+}
+
+fn encode_gaps(gaps: &OffsetGaps) -> Vec<u8> {
+    gaps.ranges().iter().flat_map(|gap| [gap.start, gap.end]).flat_map(u64::to_be_bytes).collect()
+}
+
+fn get_gaps(bytes: &mut &[u8], high_watermark: Offset) -> Result<OffsetGaps, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, GAPS_SECTION) else { return Ok(OffsetGaps::NONE) };
+    let mut gaps = OffsetGaps::default();
+    let mut rest = section;
+    while rest.len() >= GAP_BYTES {
+        let start = rest.get_u64();
+        let end = rest.get_u64();
+        gaps.push(start..end);
+    }
+
+    let is_within_log = gaps.ranges().last().is_some_and(|gap| gap.end <= high_watermark.get());
+    // Ranges that are empty, out of order or too many do not encode to the same bytes.
+    if !is_within_log || encode_gaps(&gaps) != section {
+        return Err(inconsistent("offset gaps"));
+    }
+    Ok(gaps)
 }
 
 /// Consumes the next section if it is complete and of this kind. A truncated, unknown or misplaced

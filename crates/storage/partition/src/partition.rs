@@ -115,7 +115,7 @@ impl Partition {
     }
 
     fn from_log(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
-        let PartitionCheckpoint { progress, end, producers, queues, slots, transactions } =
+        let PartitionCheckpoint { progress, end, producers, queues, slots, transactions, gaps } =
             checkpoint;
         debug_assert_eq!(
             log.end().next,
@@ -133,6 +133,7 @@ impl Partition {
             queues.subscribe(),
             shared,
             log.reader(),
+            gaps,
         );
 
         Self {
@@ -307,7 +308,9 @@ impl Partition {
 
         let has_advanced = self.progress.advance_log_start_to(to);
         self.is_dirty |= has_advanced;
-        self.queues.send_modify(|queues| Arc::make_mut(queues).trim(self.progress.log_start()));
+        let log_start = self.progress.log_start();
+        let gaps = self.handle.gaps();
+        self.queues.send_modify(|queues| Arc::make_mut(queues).trim(log_start, &gaps));
         Ok(self.progress)
     }
 
@@ -421,8 +424,9 @@ impl Partition {
         let queues = Arc::clone(&self.queues.borrow());
         let slots = self.slots.clone();
         let transactions = Arc::clone(&self.transactions);
+        let gaps = self.handle.gaps();
         let bare = PartitionCheckpoint::bare(self.progress);
-        PartitionCheckpoint { producers, queues, slots, transactions, ..bare }
+        PartitionCheckpoint { producers, queues, slots, transactions, gaps, ..bare }
     }
 
     /// Deletes the segments below the log start of the last [`Self::checkpoint`], and makes the
@@ -503,6 +507,7 @@ impl Partition {
             queues,
             slots,
             transactions,
+            gaps,
         } = state;
         if target.high_watermark() < self.progress.high_watermark()
             || target.log_start() < self.progress.log_start()
@@ -543,6 +548,7 @@ impl Partition {
         );
 
         self.producers = producers;
+        self.handle.set_gaps(gaps);
         self.transactions = transactions;
         if quipu_failpoint::is_planted("plant.transaction.ranges-not-installed") {
             Arc::make_mut(&mut self.transactions).forget_aborted();

@@ -5,13 +5,14 @@ mod committed;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quipu_delivery::Queues;
 use quipu_segment::{
     CompactionReport, CompactionRule, Eraser, Extent, HandoverError, Hold, Prefix, Repair,
     RepairError, SegmentReader, TrimPoint,
 };
 use quipu_types::record::BatchHeader;
-use quipu_types::{Offset, PartitionId, Progress, QueueId, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
 use crate::error::ReadError;
@@ -28,6 +29,7 @@ pub struct PartitionHandle {
     queues: watch::Receiver<Arc<Queues>>,
     pub(crate) transactions: Arc<SharedTransactions>,
     log: SegmentReader,
+    gaps: Arc<RwLock<OffsetGaps>>,
     held: watch::Sender<Option<Held>>,
     held_by_stream: watch::Sender<Option<HeldByStream>>,
 }
@@ -39,6 +41,7 @@ impl PartitionHandle {
         queues: watch::Receiver<Arc<Queues>>,
         transactions: SharedTransactions,
         log: SegmentReader,
+        gaps: OffsetGaps,
     ) -> Self {
         let held = watch::Sender::new(None);
         let held_by_stream = watch::Sender::new(None);
@@ -48,6 +51,7 @@ impl PartitionHandle {
             queues,
             transactions: Arc::new(transactions),
             log,
+            gaps: Arc::new(RwLock::new(gaps)),
             held,
             held_by_stream,
         }
@@ -63,6 +67,16 @@ impl PartitionHandle {
     #[must_use]
     pub fn progress(&self) -> Progress {
         *self.published.borrow()
+    }
+
+    /// The offsets that restores have left unused.
+    #[must_use]
+    pub fn gaps(&self) -> OffsetGaps {
+        self.gaps.read().clone()
+    }
+
+    pub(crate) fn set_gaps(&self, gaps: OffsetGaps) {
+        *self.gaps.write() = gaps;
     }
 
     /// Notifies when the published progress changes. The channel closes when the partition is

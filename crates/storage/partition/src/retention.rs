@@ -6,7 +6,7 @@
 //! limit.
 
 use quipu_segment::Extent;
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 
 /// The retention limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +69,14 @@ pub struct Cut {
 }
 
 impl Cut {
+    /// The numbers of records deleted by age and by size, without the offsets of gaps.
+    #[must_use]
+    pub fn records_outside(self, gaps: &OffsetGaps) -> (u64, u64) {
+        let aged_end = self.to.get().saturating_sub(self.records_by_size);
+        let start = aged_end.saturating_sub(self.records_by_age);
+        (gaps.count(start..aged_end), gaps.count(aged_end..self.to.get()))
+    }
+
     /// The part below `floor`, if there is one. The rest has `kept_bytes`.
     #[must_use]
     pub fn below(self, floor: Offset, kept_bytes: u64) -> Option<Self> {

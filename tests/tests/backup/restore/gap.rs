@@ -3,9 +3,11 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::queue::NewQueue;
+use quipu_client::queue::{Delayed, NewQueue};
 use quipu_client::stream::Expected;
-use quipu_client::{NewRecord, NewTopic};
+use quipu_client::{Client, NewRecord, NewTopic, OutOfRange, Start};
+use quipu_insight::extent::Extent;
+use quipu_insight::summary::Summary;
 use quipu_proto::v1;
 use quipu_proto::v1::restore_request::Step;
 use quipu_testkit::{read_all, until};
@@ -17,6 +19,64 @@ use crate::cli::operator::Operator;
 
 /// It takes three batches.
 const GAP: u64 = 5_000_000_000;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_count_includes_a_gap() -> Result<()> {
+    let cluster = cluster_of(1).await?;
+    let operator = Operator::of(&cluster)?;
+    let mut client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new("fees")).await?;
+    client.queues().declare(NewQueue::new("fees", "q")).await?;
+    publish(&client, "fees", 0..3).await?;
+    client.admin().commit_offsets("g", [("fees", 0, 0)]).await?;
+    // The second backup must keep the first gap.
+    for location in ["a", "b"] {
+        expect(&operator, &format!("backup create {location} --exclude __audit"), 0, "").await?;
+        client.admin().delete_topic("fees").await?;
+        let restore = format!("backup restore {location} -y --topic fees --offset-gap {GAP}");
+        expect(&operator, &restore, 0, "plus").await?;
+        client = cluster.client().await?;
+        publish(&client, "fees", 0..1).await?;
+    }
+
+    let end = 5 + 2 * GAP;
+    until("every count to be 5", WAIT, async || {
+        for (name, count) in Box::pin(counts(&client, end)).await? {
+            ensure!(count == 5, "{name} is {count}");
+        }
+        Ok(())
+    })
+    .await?;
+    assert_eq!(client.reader("fees").from(Start::Last(3)).find_starts().await?[&0], 2);
+
+    // Only the last event remains. A reader in the gap before it has missed nothing.
+    client.admin().force_delete_records("fees", 0, Some(end - 1)).await?;
+    let queue = client.queues().describe(Some("fees"), Some("q")).await?.remove(0);
+    assert_eq!(queue.sum(|it| it.lost), 4);
+    let reader = client.reader("fees").on_out_of_range(OutOfRange::Fail);
+    let mut reader = reader.from(Start::Offset(4 + GAP)).open().await?;
+    assert_eq!(reader.next().await.context("no event")??.offset, end - 1);
+    Ok(())
+}
+
+/// Each figure that counts all events of the topic `fees`, which ends at `end`.
+async fn counts(client: &Client, end: u64) -> Result<Vec<(&'static str, u64)>> {
+    let topic = client.admin().describe_topic("fees").await?;
+    let group = client.admin().describe_group("g").await?;
+    let queue = client.queues().describe(Some("fees"), Some("q")).await?.remove(0);
+    let purges = client.queues().preview_purge(&queue.queue, Delayed::Drop).await?;
+    let extent = Extent::of(client, "fees", &[]).await?;
+    let summary = Summary::all(client).await?;
+    Ok(vec![
+        ("the described count", topic.partitions[0].gaps.count(0..end)),
+        ("the lag", group.partitions.iter().filter_map(|it| it.lag).sum()),
+        ("the queue's length", queue.unsettled()),
+        ("the purge's count", purges[0].dropped),
+        ("the extent's length", extent.len()),
+        ("the summary's count", summary.topics.get("fees").context("no topic")?.records),
+        ("the summary's lag", summary.groups.get("g").context("no group")?.lag),
+    ])
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_stores_dead_letters_and_backups_continue_after_each_of_three_gaps() -> Result<()> {

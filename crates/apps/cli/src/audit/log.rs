@@ -73,9 +73,8 @@ impl Log {
         activity: &'static str,
         mut visit: impl FnMut(Stored<'_>, &dyn Display) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let ranges = || self.offsets.iter().filter(|(_, range)| !range.is_empty());
-        let bar = progress_bar(ranges().map(|(_, range)| range.end - range.start).sum(), activity);
-        for (index, range) in ranges() {
+        let bar = progress_bar(Box::pin(self.count()).await?, activity);
+        for (index, range) in self.offsets.iter().filter(|(_, range)| !range.is_empty()) {
             let mut reader = self
                 .client
                 .reader(TopicName::AUDIT)
@@ -99,6 +98,15 @@ impl Log {
             }
         }
         Ok(())
+    }
+
+    async fn count(&self) -> anyhow::Result<u64> {
+        let logs = self.client.admin().log_starts_and_gaps(TopicName::AUDIT, &[]).await?;
+        let mut count = 0;
+        for (index, (_, gaps)) in logs {
+            count += self.offsets.get(&index).map_or(0, |range| gaps.count(range.clone()));
+        }
+        Ok(count)
     }
 
     async fn find_deletion(&self) -> anyhow::Result<Deletion> {

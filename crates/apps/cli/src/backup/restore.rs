@@ -226,7 +226,10 @@ fn row(topic: &PlannedTopic) -> Vec<String> {
         retention.push_str(&format!(", deletes about {}%", topic.expired_percent));
     }
 
-    let offsets = saved.partitions.iter().map(|it| u128::from(it.end.get() - it.log_start.get()));
+    let offsets = saved
+        .partitions
+        .iter()
+        .map(|it| u128::from(it.gaps().count(it.log_start.get()..it.end.get())));
     vec![
         topic.name.clone(),
         saved.partitions.len().to_string(),
@@ -269,7 +272,6 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
     if gap > 0 {
         let or_more = if plan.is_resumed { " or more" } else { "" };
         output::note(&format!("new events start at these offsets plus {gap}{or_more}"));
-        output::note("lags and backlogs include this gap until the restored events are read");
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");
     }

@@ -53,8 +53,8 @@ pub(super) async fn export(
     let mut writer = Writer::start(out, &name, u32::try_from(topic.partitions.len())?)?;
     let windows =
         Vec::from_iter(topic.partitions.iter().map(|it| Window::new(it, from, until, now)));
-    for window in &windows {
-        writer.expect_records(window.offsets.end.saturating_sub(window.offsets.start));
+    for (saved, window) in topic.partitions.iter().zip(&windows) {
+        writer.expect_records(saved.gaps().count(window.offsets.clone()));
     }
 
     for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
@@ -151,7 +151,7 @@ impl Window {
             Start::Earliest => 0,
             Start::Latest => end,
             Start::Offset(offset) => offset.min(end),
-            Start::Last(count) => end.saturating_sub(count),
+            Start::Last(count) => partition.gaps().start_of_last(count, end),
             Start::Timestamp(_) | Start::Ago(_) => {
                 let first =
                     partition.objects.iter().find(|it| Some(it.newest) >= from.timestamp(now));

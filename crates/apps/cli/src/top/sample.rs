@@ -10,7 +10,7 @@ use quipu_client::{
     Admin, Client, ClusterDescription, GroupDescription, NodeId, TopicDescription, Traffic,
 };
 use quipu_insight::queues::{self, Status};
-use quipu_types::dead_letters;
+use quipu_types::{OffsetGaps, dead_letters};
 use tokio::time::Instant;
 
 /// Timeout of each request. A response that takes longer is omitted from the view.
@@ -38,6 +38,14 @@ pub(super) struct TopicSample {
     pub(super) partitions: usize,
     /// The log start and end by partition index, for the partitions that some node reported.
     pub(super) bounds: BTreeMap<u32, Range<u64>>,
+    pub(super) gaps: BTreeMap<u32, OffsetGaps>,
+}
+
+impl TopicSample {
+    /// How many of these offsets of a partition are in no gap.
+    pub(super) fn count(&self, partition: u32, offsets: Range<u64>) -> u64 {
+        self.gaps.get(&partition).cloned().unwrap_or_default().count(offsets)
+    }
 }
 
 impl Sample {
@@ -127,6 +135,7 @@ impl Sample {
                 let bounds = known.bounds.entry(partition.index).or_default();
                 bounds.start = bounds.start.max(start);
                 bounds.end = bounds.end.max(end);
+                known.gaps.insert(partition.index, partition.gaps.clone());
             }
         }
     }

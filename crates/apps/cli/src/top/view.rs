@@ -107,7 +107,8 @@ impl View {
             .groups
             .iter()
             .map(|group| {
-                GroupRow::new(earlier.get(group.summary.group.as_str()).copied(), group, seconds)
+                let before = earlier.get(group.summary.group.as_str()).copied();
+                GroupRow::new(before, group, &now.topics, seconds)
             })
             .collect();
         groups.sort_by(|a, b| b.lag.cmp(&a.lag).then_with(|| a.group.cmp(&b.group)));
@@ -244,8 +245,8 @@ impl TopicRow {
             partitions: now.partitions,
             records: now
                 .bounds
-                .values()
-                .map(|bounds| bounds.end.saturating_sub(bounds.start))
+                .iter()
+                .map(|(index, bounds)| now.count(*index, bounds.clone()))
                 .sum(),
             records_per_second: before
                 .and_then(|before| per_second(records_written(before, now), seconds)),
@@ -254,7 +255,12 @@ impl TopicRow {
 }
 
 impl GroupRow {
-    fn new(before: Option<&GroupDescription>, now: &GroupDescription, seconds: f64) -> Self {
+    fn new(
+        before: Option<&GroupDescription>,
+        now: &GroupDescription,
+        topics: &BTreeMap<String, TopicSample>,
+        seconds: f64,
+    ) -> Self {
         let lag = total_lag(now);
         let lag_decrease = before.map_or(0, |before| total_lag(before).saturating_sub(lag));
         let catches_up_in_seconds = if lag == 0 {
@@ -277,7 +283,7 @@ impl GroupRow {
                 .max()
                 .unwrap_or(0),
             records_per_second: before
-                .and_then(|before| per_second(records_read(before, now), seconds)),
+                .and_then(|before| per_second(records_read(before, now, topics), seconds)),
             catches_up_in_seconds,
         }
     }
@@ -292,14 +298,18 @@ fn records_written(before: &TopicSample, now: &TopicSample) -> u64 {
     let mut records = 0;
     for (index, bounds) in &now.bounds {
         if let Some(earlier) = before.bounds.get(index) {
-            records += bounds.end.saturating_sub(earlier.end);
+            records += now.count(*index, earlier.end..bounds.end);
         }
     }
     records
 }
 
 /// How far the positions advanced. A position that was reset backwards counts as no progress.
-fn records_read(before: &GroupDescription, now: &GroupDescription) -> u64 {
+fn records_read(
+    before: &GroupDescription,
+    now: &GroupDescription,
+    topics: &BTreeMap<String, TopicSample>,
+) -> u64 {
     let mut records = 0;
     for partition in &now.partitions {
         let earlier = before
@@ -308,7 +318,10 @@ fn records_read(before: &GroupDescription, now: &GroupDescription) -> u64 {
             .find(|it| it.topic == partition.topic && it.partition == partition.partition);
         if let (Some(earlier), Some(position)) = (earlier, partition.committed) {
             let earlier_position = earlier.committed.or(earlier.log_start).unwrap_or(0);
-            records += position.saturating_sub(earlier_position);
+            records += match topics.get(&partition.topic) {
+                Some(topic) => topic.count(partition.partition, earlier_position..position),
+                None => position.saturating_sub(earlier_position),
+            };
         }
     }
     records

@@ -95,6 +95,7 @@ async fn preview(
         // Refresh the client's cached metadata, which may lack recently added partitions.
         framework::current_topic(viewer.client(), topic).await?;
         let targets = positions(viewer.client(), topic, to, |_| {}).await?;
+        let logs = Box::pin(viewer.client().admin().log_starts_and_gaps(topic, &[])).await?;
 
         for current in group.partitions.iter().filter(|it| it.topic == *topic) {
             let partition = current.partition;
@@ -102,10 +103,11 @@ async fn preview(
                 continue;
             }
             let Some(&after) = targets.get(&partition) else { continue };
+            let Some((_, gaps)) = logs.get(&partition) else { continue };
 
             let before = current.committed.max(current.log_start).unwrap_or(0);
-            repeated_count += before.saturating_sub(after);
-            skipped_count += after.saturating_sub(before);
+            repeated_count += gaps.count(after..before);
+            skipped_count += gaps.count(before..after);
             moves.push(Move { topic, partition, before, after });
         }
     }

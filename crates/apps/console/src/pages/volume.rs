@@ -46,7 +46,7 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let offset_sums: Vec<u64> = stream::iter(0..=BARS)
         .map(|bar| extent.find(Start::Timestamp(time(bar))))
         .buffered(LOOKUPS_IN_FLIGHT)
-        .map_ok(|cursor| cursor.offsets.values().sum::<u64>())
+        .map_ok(|cursor| extent.count_before(&cursor))
         .try_collect()
         .await?;
     let counts = Vec::from_iter(offset_sums.windows(2).map(|pair| pair[1].saturating_sub(pair[0])));

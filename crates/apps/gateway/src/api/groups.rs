@@ -116,7 +116,7 @@ async fn find_unread(call: &Call, topic: &str) -> Result<Unread> {
     let mut skipped_count = 0;
     for (partition, start_offset) in &mut start.offsets {
         let position = offsets.get(partition).copied().unwrap_or(*start_offset);
-        skipped_count += start_offset.saturating_sub(position);
+        skipped_count += extent.gaps(*partition).count(position..*start_offset);
         *start_offset = position.max(*start_offset);
     }
 

@@ -55,13 +55,15 @@ pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
     let retained_ranges = extent.ranges.clone();
     extent.start_at(cursor)?;
     for (partition, range) in retained_ranges {
+        let gaps = extent.gaps(partition);
         if let Some(&offset) = cursor.offsets.get(&partition)
-            && !(range.start..=range.end).contains(&offset)
+            && (offset > range.end || gaps.count(offset..range.start) > 0)
         {
             let topic = extent.topic.clone();
             let log_start = range.start;
             let high_watermark = range.end;
-            let error = OffsetOutOfRange { topic, partition, offset, log_start, high_watermark };
+            let error =
+                OffsetOutOfRange { topic, partition, offset, log_start, high_watermark, gaps };
             let mut problem = Problem::from(Error::OffsetOutOfRange(Arc::new(error)));
             problem.detail.push_str("; choose another position, such as `start` or `end`");
             return Err(problem);

@@ -230,7 +230,7 @@ proptest! {
             rig.wait(pause.into());
             if fault < 5 && model.log_start < RECORDS {
                 model.trim_one();
-                rig.queues.trim(Offset::new(model.log_start));
+                rig.queues.trim(Offset::new(model.log_start), &OffsetGaps::NONE);
             }
             proposed.push(model.command(choice, &rig));
             // An earlier command, applied already or not, takes the place of the new one.

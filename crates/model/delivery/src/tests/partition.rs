@@ -127,7 +127,7 @@ impl Partition {
             assert_eq!(self.apply(&command), Reply::Done);
             assert_eq!(self.apply(&command), Reply::Stale);
         }
-        self.queues.trim(log_start);
+        self.queues.trim(log_start, &OffsetGaps::NONE);
         self.index.log_start = log_start;
         let start = self.queues.prune_below(log_start);
         self.prune(start);

@@ -14,7 +14,8 @@ fn delay(partition: &mut Partition, ms: i64) -> TimestampMs {
 }
 
 fn summary(partition: &Partition) -> Summary {
-    let mut summary = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
+    let mut summary =
+        partition.queues.describe(A, partition.now, partition.end(), 9, &OffsetGaps::NONE).unwrap();
     summary.add_delays(partition.queue(A), None, partition.now, partition.index.log_start);
     summary
 }
@@ -56,8 +57,9 @@ fn later_cancels_neither_invalidate_an_admission_nor_make_it_wait_for_the_index(
 
 #[test]
 fn a_due_record_is_described_before_its_admission_and_without_a_census() {
-    let is_refilling =
-        |it: &Partition| it.queues.describe(A, it.now, it.end(), usize::MAX).unwrap().is_refilling;
+    let is_refilling = |it: &Partition| {
+        it.queues.describe(A, it.now, it.end(), usize::MAX, &OffsetGaps::NONE).unwrap().is_refilling
+    };
     let mut partition = Partition::new();
     let due = delay(&mut partition, 10);
     assert!(!is_refilling(&partition));
@@ -122,7 +124,8 @@ fn the_age_of_a_delayed_record_starts_at_its_due_time() {
     delay(&mut partition, 60_000);
     delay(&mut partition, 90_000);
     partition.now = partition.after(65_000);
-    let unadmitted = partition.queues.describe(A, partition.now, partition.end(), 9).unwrap();
+    let unadmitted =
+        partition.queues.describe(A, partition.now, partition.end(), 9, &OffsetGaps::NONE).unwrap();
     assert_eq!((unadmitted.ready, unadmitted.unsettled_age_ms), (0, 5_000));
     partition.admit(A);
 
@@ -215,8 +218,10 @@ fn the_preview_of_a_purge_keeps_the_delays_of_the_backlog() {
         partition.publish(Event { due, ..Event::default() });
     }
     let subject = partition.subject(A);
-    let count =
-        partition.queues.purge_count(subject, partition.now, partition.log(), None).unwrap();
+    let count = partition
+        .queues
+        .purge_count(subject, partition.now, partition.log(), None, &OffsetGaps::NONE)
+        .unwrap();
     assert!(count.preview().is_counting);
     let preview = partition.finish(count).preview();
     assert_eq!((preview.due, preview.delayed, preview.is_counting), (2, 2, false));

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use quipu_proto::v1::{self, NodeState, ReplicaRole};
-use quipu_types::TopicId;
 use quipu_types::health::{NodeWarning, Problem, sentences};
+use quipu_types::{OffsetGaps, TopicId};
 use serde::{Serialize, Serializer};
 
 use super::{Approval, ConfigEntry, ReplicaMove, SnapshotReceipt, StorageFull, Traffic};
@@ -50,6 +50,9 @@ pub struct PartitionDescription {
     pub size_bytes: Option<u64>,
     /// The shard to which it is moving, if any.
     pub moving_to: Option<u32>,
+    /// The offsets that restores have left unused. They are known if `log_start` is.
+    #[serde(skip)]
+    pub gaps: OffsetGaps,
 }
 
 /// The cluster.
@@ -236,6 +239,7 @@ fn partition_from_proto(partition: v1::PartitionDescription) -> PartitionDescrip
         high_watermark: partition.high_watermark,
         size_bytes: partition.size_bytes,
         moving_to: partition.moving_to_shard,
+        gaps: v1::OffsetGap::parse_list(&partition.gaps),
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quipu_proto::v1;
-use quipu_types::{Effect, ErrorCode, NodeId, Retry, TimestampMs};
+use quipu_types::{Effect, ErrorCode, NodeId, OffsetGaps, Retry, TimestampMs};
 use tokio::time::Instant;
 
 use crate::call::Target;
@@ -38,6 +38,13 @@ pub struct OffsetFound {
     pub timestamp: Option<TimestampMs>,
 }
 
+/// A leader's answer for one partition.
+pub(crate) struct Lookup {
+    pub(crate) found: Option<OffsetFound>,
+    /// Empty for a lookup by time.
+    pub(crate) gaps: OffsetGaps,
+}
+
 /// The reason why a partition's offset lookup failed.
 #[derive(Clone, Debug)]
 pub(crate) enum LookupError {
@@ -52,7 +59,7 @@ pub(crate) async fn list(
     topic: &Topic,
     partitions: &[u32],
     at: OffsetAt,
-) -> Result<BTreeMap<u32, Option<OffsetFound>>> {
+) -> Result<BTreeMap<u32, Lookup>> {
     let started_at = Instant::now();
     let deadline = started_at + client.settings.request_timeout;
     let mut offsets = BTreeMap::new();
@@ -122,7 +129,7 @@ pub(crate) async fn query_leader(
     topic: &Topic,
     leader: Option<NodeId>,
     queries: &[(u32, OffsetAt)],
-) -> Vec<(u32, Result<Option<OffsetFound>, LookupError>)> {
+) -> Vec<(u32, Result<Lookup, LookupError>)> {
     let call_result = match leader {
         Some(leader) => send_request(client, topic, leader, queries).await,
         None => {
@@ -187,10 +194,11 @@ fn handle_result(
     partition: u32,
     response: v1::OffsetAnswer,
     from: &str,
-) -> Result<Option<OffsetFound>, LookupError> {
+) -> Result<Lookup, LookupError> {
     let Some(error) = response.error else {
         let timestamp = response.timestamp_ms.map(TimestampMs::new);
-        return Ok(response.offset.map(|offset| OffsetFound { offset, timestamp }));
+        let found = response.offset.map(|offset| OffsetFound { offset, timestamp });
+        return Ok(Lookup { found, gaps: v1::OffsetGap::parse_list(&response.gaps) });
     };
 
     let error = Error::from_proto(error, from);

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use metrics::Gauge;
 use parking_lot::{Mutex, MutexGuard};
-use quipu_types::PartitionId;
+use quipu_types::{OffsetGaps, PartitionId};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -105,6 +105,7 @@ struct Owned {
     /// The callers that wait for a commit, by the offset of their message.
     waiters: BTreeMap<u64, Vec<Waiter>>,
     high_watermark: Option<u64>,
+    gaps: OffsetGaps,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +161,7 @@ impl Table {
             notes: Notes::default(),
             waiters: BTreeMap::new(),
             high_watermark: None,
+            gaps: OffsetGaps::NONE,
         };
         state.owned.insert(id, owned);
         NewlyAssigned { id, topic, loss_reason }
@@ -340,10 +342,17 @@ impl Table {
             .collect()
     }
 
-    /// Records the current high watermark of a partition.
-    pub(super) fn set_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64) {
+    /// Records the current high watermark and the offset gaps of a partition.
+    pub(super) fn set_high_watermark(
+        &self,
+        id: PartitionId,
+        generation: u64,
+        high_watermark: u64,
+        gaps: OffsetGaps,
+    ) {
         if let Some(owned) = self.lock().in_generation(id, generation) {
             owned.high_watermark = Some(high_watermark);
+            owned.gaps = gaps;
         }
     }
 
@@ -353,7 +362,7 @@ impl Table {
         let mut by_topic: BTreeMap<Arc<str>, (f64, Gauge)> = BTreeMap::new();
         for owned in state.owned.values() {
             let Some(end) = owned.high_watermark else { continue };
-            let lag = u32::try_from(end.saturating_sub(owned.tracker.position()));
+            let lag = u32::try_from(owned.gaps.count(owned.tracker.position()..end));
             let entry = by_topic.entry(Arc::clone(&owned.topic));
             let (sum, _) = entry.or_insert_with(|| (0.0, owned.metrics.lag.clone()));
             *sum += f64::from(lag.unwrap_or(u32::MAX));

@@ -142,6 +142,7 @@ fn a_rejection_after_the_handshake_is_about_tls_and_is_shown_once() {
 #[test]
 fn out_of_range_says_on_which_side() {
     let error = OffsetOutOfRange {
+        gaps: <_>::default(),
         topic: "fees".into(),
         partition: 0,
         offset: 3,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use quipu_types::{Effect, NodeId, TimestampMs};
+use quipu_types::{Effect, NodeId, OffsetGaps, TimestampMs};
 use tokio::time::Instant;
 
-use crate::admin::offsets::{self, LookupError, OffsetAt};
+use crate::admin::offsets::{self, Lookup, LookupError, OffsetAt};
 use crate::cluster_view::Topic;
 use crate::error::TimeoutError;
 use crate::position::{End, Start};
@@ -42,13 +42,14 @@ pub(crate) struct RequestedRange {
 
 /// Offsets that the server reported for one partition. Fields that were not queried keep their
 /// defaults.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct PartitionOffsets {
     earliest: u64,
     latest: u64,
     /// First offset at or after the requested time.
     start_at_time: Option<u64>,
     end_at_time: Option<u64>,
+    gaps: OffsetGaps,
 }
 
 /// Bounds by partition. An error here is permanent.
@@ -246,7 +247,7 @@ async fn query_bounds(
         for (index, result) in offsets::query_leader(client, topic, leader, &queries).await {
             let Some(Ok(offsets)) = offsets_by_partition.get_mut(&index) else { continue };
             match result {
-                Ok(found) => offsets.set(kind, found.map(|found| found.offset)),
+                Ok(lookup) => offsets.set(kind, lookup),
                 Err(error) => {
                     offsets_by_partition.insert(index, Err(error));
                 }
@@ -258,8 +259,8 @@ async fn query_bounds(
     for (index, result) in offsets_by_partition {
         let RequestedRange { start, end, .. } = requested[&index];
         let bounds = result.map(|offsets| Bounds {
-            start: start_offset(start, offsets),
-            end: end_offset(end, offsets),
+            start: start_offset(start, &offsets),
+            end: end_offset(end, &offsets),
         });
         results.insert(index, bounds);
     }
@@ -281,9 +282,13 @@ const OFFSET_QUERIES: [OffsetKind; 4] =
     [OffsetKind::Latest, OffsetKind::Earliest, OffsetKind::StartAtTime, OffsetKind::EndAtTime];
 
 impl PartitionOffsets {
-    fn set(&mut self, kind: OffsetKind, offset: Option<u64>) {
+    fn set(&mut self, kind: OffsetKind, lookup: Lookup) {
+        let offset = lookup.found.map(|found| found.offset);
         match kind {
-            OffsetKind::Latest => self.latest = offset.unwrap_or(0),
+            OffsetKind::Latest => {
+                self.latest = offset.unwrap_or(0);
+                self.gaps = lookup.gaps;
+            }
             OffsetKind::Earliest => self.earliest = offset.unwrap_or(0),
             OffsetKind::StartAtTime => self.start_at_time = offset,
             OffsetKind::EndAtTime => self.end_at_time = offset,
@@ -315,17 +320,19 @@ impl RequestedRange {
     }
 }
 
-fn start_offset(start: Start, offsets: PartitionOffsets) -> u64 {
+fn start_offset(start: Start, offsets: &PartitionOffsets) -> u64 {
     match start {
         Start::Earliest => offsets.earliest,
         Start::Latest => offsets.latest,
         Start::Offset(offset) => offset,
-        Start::Last(count) => offsets.latest.saturating_sub(count).max(offsets.earliest),
+        Start::Last(count) => {
+            offsets.gaps.start_of_last(count, offsets.latest).max(offsets.earliest)
+        }
         Start::Timestamp(_) | Start::Ago(_) => offsets.start_at_time.unwrap_or(offsets.latest),
     }
 }
 
-fn end_offset(end: End, offsets: PartitionOffsets) -> Option<u64> {
+fn end_offset(end: End, offsets: &PartitionOffsets) -> Option<u64> {
     match end {
         End::Never => None,
         End::Latest => Some(offsets.latest),
@@ -340,8 +347,13 @@ mod tests {
 
     use super::*;
 
-    const FACTS: PartitionOffsets =
-        PartitionOffsets { earliest: 100, latest: 120, start_at_time: None, end_at_time: None };
+    const FACTS: PartitionOffsets = PartitionOffsets {
+        earliest: 100,
+        latest: 120,
+        start_at_time: None,
+        end_at_time: None,
+        gaps: OffsetGaps::NONE,
+    };
 
     #[test]
     fn starts_become_offsets() {
@@ -354,10 +366,10 @@ mod tests {
             (Start::Ago(Duration::from_secs(1)), 120),
         ];
         for (start, expected) in cases {
-            assert_eq!(start_offset(start, FACTS), expected, "{start:?}");
+            assert_eq!(start_offset(start, &FACTS), expected, "{start:?}");
         }
         let found = PartitionOffsets { start_at_time: Some(110), ..FACTS };
-        assert_eq!(start_offset(Start::Timestamp(TimestampMs::new(9)), found), 110);
+        assert_eq!(start_offset(Start::Timestamp(TimestampMs::new(9)), &found), 110);
     }
 
     #[test]
@@ -369,9 +381,9 @@ mod tests {
             (End::Ago(Duration::from_secs(1)), Some(120)),
         ];
         for (end, expected) in cases {
-            assert_eq!(end_offset(end, FACTS), expected, "{end:?}");
+            assert_eq!(end_offset(end, &FACTS), expected, "{end:?}");
         }
         let found = PartitionOffsets { end_at_time: Some(110), ..FACTS };
-        assert_eq!(end_offset(End::Timestamp(TimestampMs::new(9)), found), Some(110));
+        assert_eq!(end_offset(End::Timestamp(TimestampMs::new(9)), &found), Some(110));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::{ErrorCode, NodeId, PartitionId, PartitionIndex};
+use quipu_types::{ErrorCode, NodeId, OffsetGaps, PartitionId, PartitionIndex};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -46,8 +46,14 @@ const RESPONSE_BYTES_MIN: usize = 1 << 20;
 
 /// Receives the information in fetch responses other than the records.
 pub(crate) trait Observer: Send + Sync {
-    /// Reports the current high watermark of a partition.
-    fn on_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64);
+    /// Reports the current high watermark and the offset gaps of a partition.
+    fn on_high_watermark(
+        &self,
+        id: PartitionId,
+        generation: u64,
+        high_watermark: u64,
+        gaps: OffsetGaps,
+    );
     /// Reports that a position was out of range and that reading continues at another offset.
     fn on_out_of_range(&self, reason: &OffsetOutOfRange);
 }

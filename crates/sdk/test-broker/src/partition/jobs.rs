@@ -6,7 +6,7 @@ use quipu_delivery::{Job, Need, Reply, Slot, Subject, Summary, marker_rows, reco
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_types::queue::{PurgePreview, QueueRecord};
 use quipu_types::record::Record;
-use quipu_types::{Offset, Progress, QueueId, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, QueueId, TimestampMs};
 
 use super::Partition;
 
@@ -50,7 +50,7 @@ impl Partition {
 
     pub(crate) fn summary(&self, id: QueueId, now: TimestampMs) -> Option<Summary> {
         let end = Offset::new(self.high_watermark);
-        let mut summary = self.queues.describe(id, now, end, SHARD_CAPACITY)?;
+        let mut summary = self.queues.describe(id, now, end, SHARD_CAPACITY, &OffsetGaps::NONE)?;
         let waiting = self.waiting.get(&id).copied();
         summary.add_delays(self.queues.get(id)?, waiting, now, Offset::new(self.log_start));
         Some(summary)
@@ -62,7 +62,8 @@ impl Partition {
         now: TimestampMs,
     ) -> Option<PurgePreview> {
         let waiting = self.waiting.get(&queue.id).copied();
-        let count = self.queues.purge_count(queue, now, self.progress(), waiting)?;
+        let count =
+            self.queues.purge_count(queue, now, self.progress(), waiting, &OffsetGaps::NONE)?;
         Some(self.finish(count).preview())
     }
 

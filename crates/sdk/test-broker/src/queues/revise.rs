@@ -4,7 +4,7 @@ use quipu_delivery::{Command, Reply, Rules};
 use quipu_proto::v1;
 use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
 use quipu_types::queue::{Purge, PurgePreview};
-use quipu_types::{ErrorCode, Offset};
+use quipu_types::{ErrorCode, Offset, OffsetGaps};
 
 use super::records::{SYNCED, find_in, read_locked};
 use crate::partition::subject;
@@ -74,7 +74,7 @@ pub(crate) fn reset(
 
     let to = Offset::new(request.start_offset.max(partition.log_start()));
     let entries = partition.queues.get(queue.id).expect(SYNCED);
-    let replayed = entries.settled_max(to);
+    let replayed = entries.settled_max(to, &OffsetGaps::NONE);
     let command = Command::Reset { queue: queue.id, epoch: entries.epoch(), now, to };
     if !request.validate_only {
         partition.apply(&command);

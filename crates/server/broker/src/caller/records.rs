@@ -7,7 +7,7 @@ use quipu_runtime::Deadline;
 use quipu_search::{SearchCommand, SearchError, SearchPage};
 use quipu_security::producer_id;
 use quipu_types::limits::SEARCH_CALLS_MAX;
-use quipu_types::{Enforcement, ProducerEpoch, ProducerId, TopicId};
+use quipu_types::{Enforcement, OffsetGaps, ProducerEpoch, ProducerId, TopicId};
 
 use super::{Caller, Credential, Rights, allowed_items, merge_results};
 use crate::error::RouteError;
@@ -187,7 +187,7 @@ fn with_refused(
 ) -> Fetched {
     let refused = |index: usize, error: RouteError| {
         let FetchPosition { topic, partition, .. } = command.positions[index];
-        FetchedPartition { topic, partition, result: Err(error.into()) }
+        FetchedPartition { topic, partition, gaps: OffsetGaps::NONE, result: Err(error.into()) }
     };
     if command.lists_all {
         fetched.partitions = merge_results(checks, fetched.partitions, refused);

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, HEADER_BYTES};
-use quipu_types::{NodeId, Offset, Progress, ShardId};
+use quipu_types::{NodeId, Offset, OffsetGaps, Progress, ShardId};
 use tokio::sync::watch;
 
 use super::{FetchError, FetchedBatches};
@@ -118,6 +118,10 @@ pub(crate) struct Reader<R> {
 }
 
 impl Reader<Source> {
+    pub(super) fn gaps(&self) -> OffsetGaps {
+        self.source.handle.gaps()
+    }
+
     /// Reads the checksum of the batch before the first one to read. Blocks.
     pub(super) fn read_previous_checksum(&mut self) -> Result<(), FetchError> {
         // An offset above the high watermark has no previous batch, and must fail now. If the log

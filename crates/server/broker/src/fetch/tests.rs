@@ -86,6 +86,7 @@ fn fetch(bytes: (usize, usize), first: usize, positions: Vec<(Fake, u64)>) -> Fe
     let positions = (0..).zip(positions).map(|(index, (fake, from))| Position {
         topic: TopicId::from_bytes([1; 16]),
         partition: PartitionIndex::new(index),
+        gaps: OffsetGaps::NONE,
         state: Ok(Reader::new(ShardId::new(1), fake, Offset::new(from), usize::MAX)),
     });
     Fetch::new(&command, positions.collect())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_metadata::{Origin, Setting, TopicRecord};
 use quipu_runtime::Deadline;
-use quipu_types::{Progress, ShardId};
+use quipu_types::{OffsetGaps, Progress, ShardId};
 
 use super::{LookupError, YieldBudget};
 use crate::Broker;
@@ -29,6 +29,8 @@ pub struct PartitionDescription {
     pub moving_to: Option<ShardId>,
     /// Its bounds according to this node's replica. `None` if this node has no replica.
     pub progress: Option<Progress>,
+    /// Its offset gaps according to this node's replica.
+    pub gaps: OffsetGaps,
     /// Size of its segments on this node, in bytes.
     pub size_bytes: Option<u64>,
 }
@@ -81,6 +83,7 @@ impl Broker {
                     view,
                     moving_to: moving.map(|moving| moving.to),
                     progress: replica.map(|(progress, _)| progress),
+                    gaps: self.local_gaps(partition, shard),
                     size_bytes: replica.map(|(_, bytes)| bytes),
                 }
             })

@@ -190,6 +190,7 @@ fn split_partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Byte
     let mut partition = v1::FetchedPartition {
         topic_id: Bytes::copy_from_slice(&fetched.topic.to_bytes()),
         partition: fetched.partition.get(),
+        gaps: v1::OffsetGap::list(&fetched.gaps),
         ..v1::FetchedPartition::default()
     };
     match fetched.result {

@@ -60,6 +60,7 @@ fn encode_result(
         partition: query.partition.get(),
         offset: found.offset.map(Offset::get),
         timestamp_ms: found.timestamp.map(TimestampMs::get),
+        gaps: v1::OffsetGap::list(&found.gaps),
         error,
     }
 }

@@ -217,5 +217,6 @@ fn encode_partition(index: u32, partition: &PartitionDescription) -> v1::Partiti
         high_watermark: partition.progress.map(|progress| progress.high_watermark().get()),
         size_bytes: partition.size_bytes,
         moving_to_shard: partition.moving_to.map(ShardId::get),
+        gaps: v1::OffsetGap::list(&partition.gaps),
     }
 }

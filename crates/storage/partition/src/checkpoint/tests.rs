@@ -25,11 +25,24 @@ fn sample() -> PartitionCheckpoint {
         queues: Arc::default(),
         slots: Slots::default(),
         transactions: Arc::default(),
+        gaps: OffsetGaps::NONE,
     }
 }
 
 fn seal(fields: &[u8]) -> Vec<u8> {
     [fields, &crc32c::crc32c(fields).to_be_bytes()].concat()
+}
+
+#[test]
+fn offset_gaps_outlive_a_trim_and_must_end_within_the_log() {
+    let mut state = sample();
+    state.leave_gap(1_000);
+    state.follow_trim(Offset::new(1_100));
+    let decoded = PartitionCheckpoint::decode(&state.encode()).unwrap();
+    assert_eq!(decoded.gaps().count(0..1_100), 100);
+
+    state.gaps.push(1_100..1_101);
+    assert_eq!(PartitionCheckpoint::decode(&state.encode()), Err(inconsistent("offset gaps")));
 }
 
 #[test]

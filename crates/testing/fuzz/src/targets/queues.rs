@@ -2,7 +2,7 @@
 
 use quipu_delivery::{Admitted, Command, Queues, Reply, Rules, Settlement, Target, marker_rows};
 use quipu_types::queue::{self, QueueId, QueueSettings};
-use quipu_types::{Offset, Progress, TimestampMs};
+use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 
 use crate::input::{all_joined, all_parts};
 use crate::{Seed, Verdict};
@@ -37,7 +37,7 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
             log.advance_high_watermark_to(log.high_watermark().plus(1));
         }
     }
-    state.trim(Offset::new(u64::MAX));
+    state.trim(Offset::new(u64::MAX), &OffsetGaps::NONE);
     assert_eq!(state.entry_count(), 0);
     Verdict::Accepted
 }

@@ -7,7 +7,7 @@ use quipu_delivery::{Command, Queues};
 use quipu_partition::{AppendRefused, Appended, Floor, PartitionHandle, SlotCheck};
 use quipu_shard::{Outcome, Ownership, Stage};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{LeaderEpoch, LogIndex, Offset, Progress, QueueId, Term};
+use quipu_types::{LeaderEpoch, LogIndex, Offset, OffsetGaps, Progress, QueueId, Term};
 
 use super::producers::{KnownBatch, NextSequence, Producers};
 use crate::stop::{Step, Stop, check};
@@ -74,7 +74,7 @@ impl PartitionModel {
         self.log_start = self.log_start.max(to.get().min(self.high_watermark));
         let start = self.log_start;
         self.batches.retain(|(_, end, _)| *end > start);
-        self.queues.trim(Offset::new(start));
+        self.queues.trim(Offset::new(start), &OffsetGaps::NONE);
         self.progress()
     }
 

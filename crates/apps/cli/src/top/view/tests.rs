@@ -83,6 +83,7 @@ fn group(committed: u64, end: u64) -> GroupDescription {
 /// 100.
 pub(in crate::top) fn sample_pair() -> (Sample, Sample) {
     let topic = |ends: [u64; 2]| TopicSample {
+        gaps: <_>::default(),
         topic_id: "t".to_owned(),
         partitions: 2,
         bounds: (0..).zip(ends.map(|end| 5..end)).collect(),

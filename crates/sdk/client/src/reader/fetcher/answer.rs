@@ -127,7 +127,8 @@ impl Fetcher {
         let Some(partition) = self.current_partition(requested) else { return Ok(()) };
         partition.record_success();
         if let Some(observer) = observer {
-            observer.on_high_watermark(id, generation, fetched.high_watermark);
+            let gaps = v1::OffsetGap::parse_list(&fetched.gaps);
+            observer.on_high_watermark(id, generation, fetched.high_watermark, gaps);
         }
 
         if let Some(follower) = fetched.read_replica {
@@ -244,11 +245,14 @@ impl Fetcher {
             offset: partition.position,
             log_start: field("log_start", fetched.log_start),
             high_watermark: field("high_watermark", fetched.high_watermark),
+            gaps: v1::OffsetGap::parse_list(&fetched.gaps),
         };
 
         let is_below = out_of_range.is_below_start();
+        let is_only_gap = is_below && out_of_range.removed_events() == 0;
         let policy = if is_below { config.below_start } else { config.above_end };
         let goes_on_at = match policy {
+            _ if is_only_gap => out_of_range.log_start,
             OutOfRange::Fail => {
                 let error = Error::OffsetOutOfRange(Arc::new(out_of_range));
                 return self.stop_partition(requested.id, error, output);
@@ -260,6 +264,9 @@ impl Fetcher {
         partition.position = goes_on_at;
         partition.previous_checksum = None;
         partition.checked_on = None;
+        if is_only_gap {
+            return Ok(());
+        }
         // A deliberate defect, which the simulator must detect.
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.skips-silently") {
