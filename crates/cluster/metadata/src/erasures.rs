@@ -7,12 +7,13 @@
 
 pub mod dead_letters;
 pub mod rounds;
+pub mod trims;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quipu_types::erasure::{Erasure, Finding, KeyHashes};
-use quipu_types::{NodeId, OperationError, TimestampMs};
+use quipu_types::{NodeId, Offset, OperationError, PartitionId, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 const KEPT_MAX: usize = 100;
@@ -34,6 +35,8 @@ pub struct Erasures {
     done: BTreeSet<NodeId>,
     /// Whether a node has found records in the current round.
     has_found: bool,
+    #[serde(default, skip_serializing_if = "trims::Trims::is_empty")]
+    pub trims: trims::Trims,
 }
 
 /// Identifies a round, and the placement of replicas under which a node searched in it.
@@ -59,6 +62,11 @@ pub enum ErasureChange {
         node: NodeId,
         round: Round,
         now: TimestampMs,
+    },
+    /// A user has deleted the records below an offset.
+    Trimmed {
+        partition: PartitionId,
+        before: Offset,
     },
 }
 
@@ -105,9 +113,10 @@ impl Erasures {
         Ok(None)
     }
 
+    /// Whether there is neither an erasure nor a trim.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.kept.is_empty() && self.trims.is_empty()
     }
 
     fn start(&mut self, erasure: Erasure) {

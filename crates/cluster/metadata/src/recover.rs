@@ -13,6 +13,7 @@ use quipu_consensus::{AppliedState, OfflineError, OfflineLog, StateMachine, Stat
 use quipu_types::schema::NUMBER_MAX;
 use quipu_types::{ClusterId, EntryId, MetadataVersion, NodeId, ReplicaId, ShardId};
 
+use crate::erasures::trims::Trims;
 use crate::image::{Image, PlannedMoves, ShardRecord, TopicRecord};
 use crate::replica::MetadataStateMachine;
 use crate::schemas::SCHEMAS_SKIPPED;
@@ -51,6 +52,8 @@ impl Recovery {
         image.cluster = self.cluster;
         image.version = version;
         image.planned = PlannedMoves::default();
+        // A partition that has lost records uses their offsets again.
+        Arc::make_mut(&mut image.erasures).trims = Trims::default();
 
         let registry = Arc::make_mut(&mut image.schemas);
         registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);

@@ -108,7 +108,7 @@ pub enum SkipReason {
     Loop,
     /// The settings of a sink omit the events.
     Filtered,
-    /// The events were erased after their fetch.
+    /// The events were erased or trimmed after their fetch.
     Erased,
 }
 
@@ -244,6 +244,6 @@ pub fn describe() {
          for another group; dead-letter: a dead letter that only a pattern matched; undecodable: \
          no reader can decode them; unknown-type: the service has no handler for their type; \
          loop: a sink would copy them back; filtered: the settings of a sink omit them; \
-         erased: erased after they were read."
+         erased: erased or trimmed after they were read."
     );
 }

@@ -1,6 +1,8 @@
 //! Deletes a prefix of a partition at a user's request.
 
 use quipu_consensus::CallError;
+use quipu_metadata::Command;
+use quipu_metadata::erasures::ErasureChange;
 use quipu_node::metrics::DeletionReason;
 use quipu_node::{BoundsError, Payload, Route, calls};
 use quipu_runtime::Deadline;
@@ -70,6 +72,12 @@ pub enum DeleteRecordsError {
     #[error("nothing was deleted, because cancellations must first be copied; retry: {0}")]
     #[op(PartitionNotReady, effect = None, retry = RETRY_LATER)]
     Unrenewed(String),
+    /// The metadata may lack the trim.
+    #[error(
+        "the records are deleted, but sinks and workers may deliver those they hold; retry: {0}"
+    )]
+    #[op(DeadlineExceeded, effect = Unknown, retry = RETRY_LATER)]
+    Unannounced(String),
     /// The shard did not execute the command.
     #[error("{}", control_message(.0))]
     #[op(ControlError::NotLeader { leader } => as not_leader(*leader))]
@@ -148,6 +156,8 @@ impl Broker {
                 let gaps = self.local_gaps(partition, shard);
                 let records = gaps.count(log_start.get()..progress.log_start().get());
                 self.count_deleted(partition, records);
+                Box::pin(self.announce_trim(partition, to.min(progress.log_start()), deadline))
+                    .await?;
                 Ok(progress.log_start())
             }
             Outcome::UnknownPartition | Outcome::Held(_) => Err(RouteError::NotReady.into()),
@@ -163,6 +173,22 @@ impl Broker {
             | Outcome::Sealed { .. }
             | Outcome::Misplaced => Err(DeleteRecordsError::Control(ControlError::Reply)),
         }
+    }
+
+    /// Stores a trim in the metadata, for the consumers that hold its records.
+    async fn announce_trim(
+        &self,
+        partition: PartitionId,
+        before: Offset,
+        deadline: Deadline,
+    ) -> Result<(), DeleteRecordsError> {
+        if before <= self.image().erasures.trims.end(partition) {
+            return Ok(());
+        }
+
+        let command = Command::ChangeErasure(ErasureChange::Trimmed { partition, before });
+        let result = self.node.metadata.propose(command, deadline).await;
+        result.map(drop).map_err(|error| DeleteRecordsError::Unannounced(error.to_string()))
     }
 
     async fn renew_cancellations(

@@ -164,7 +164,7 @@ impl Scene {
         }
     }
 
-    /// Removes the event 0 of the topic `a` as retention would, and erases the event 2.
+    /// Trims the event 0 of the topic `a`, and erases the event 2.
     async fn remove_events(&self) -> Result<()> {
         let admin = self.client.admin();
         admin.delete_records("a", 0, Some(1)).await?;
@@ -188,7 +188,7 @@ fn copier(from: &str, to: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for an erasure, and for the retries after it"]
-async fn a_sink_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<()> {
+async fn a_sink_drops_an_event_that_it_holds_only_if_it_is_erased_or_trimmed() -> Result<()> {
     let kinds = ["webhook", "elasticsearch", "file", "topic"];
     let scene = Scene::new(Target { is_busy: true, ..Target::default() }).await?;
     let admin = scene.client.admin();
@@ -210,22 +210,20 @@ async fn a_sink_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<()
     scene.target.send_modify(|target| target.is_busy = false);
 
     for kind in kinds {
-        let mut delivered = scene.delivered(kind).await?;
-        delivered.sort_unstable();
-        assert_eq!(delivered, [0, 1], "{kind}");
+        assert_eq!(scene.delivered(kind).await?, [1], "{kind}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<()> {
+async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased_or_trimmed() -> Result<()> {
     let scene = Scene::new(Target::default()).await?;
     scene.publish("a", 0..3).await?;
     let (give_up, gives_up) = watch::channel(false);
     let (last_offset, mut seen) = watch::channel(0);
     let handler = move |event: Attempt| {
         last_offset.send_modify(|last| *last = event.offset.max(*last));
-        let nack = if *gives_up.borrow() && event.offset < 2 {
+        let nack = if *gives_up.borrow() && event.offset == 1 {
             Nack::dead_letter("the database rejects it")
         } else {
             Nack::defer(Duration::from_millis(100), "the database is down")
@@ -246,7 +244,7 @@ async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased() -> Result<
         result = Box::pin(removing) => result?,
     }
 
-    assert_eq!(scene.numbers("a.dlq").await?, [0, 1]);
+    assert_eq!(scene.numbers("a.dlq").await?, [1]);
     Ok(())
 }
 

@@ -62,6 +62,7 @@ pub(crate) fn apply(image: &mut Image, change: ErasureChange) -> Result<u64, Era
             None => erasures.start(*erasure),
         },
         ErasureChange::Found { id, findings } => erasures.add_findings(id, findings),
+        ErasureChange::Trimmed { partition, before } => erasures.trims.add(partition, before),
         ErasureChange::Done { round, .. } if Some(round) != current_round => {}
         ErasureChange::Done { node, round, now } => {
             if erasures.placement != round.placement {

@@ -1,4 +1,4 @@
-//! Finds the messages in memory that an erasure covers.
+//! Finds the messages in memory that an erasure or a trim covers.
 //!
 //! Each topic has a *mark*, which shows whether a message may have been erased after its fetch. Only
 //! then is its key sent to a node, which compares it with the erasures. No record is fetched again,
@@ -29,7 +29,7 @@ type SharedMark = Arc<tokio::sync::Mutex<Option<Mark>>>;
 pub struct Held<'a> {
     /// The name of its topic.
     pub topic: &'a str,
-    /// A message without a key is never erased.
+    /// A message without a key can only be trimmed.
     pub key: Option<&'a [u8]>,
     /// Its position, and the time of its fetch.
     pub handle: &'a Handle,
@@ -53,17 +53,37 @@ pub struct ErasureCheck {
 struct Mark {
     completed_id: Option<u64>,
     ends: Vec<u64>,
+    trimmed: Vec<u64>,
     /// When this `completed_id` was first received.
     changed_at: Instant,
     received_at: Instant,
 }
 
+/// What a mark shows about a message.
+enum Verdict {
+    Kept,
+    Trimmed,
+    /// It depends on the key.
+    Doubtful,
+}
+
 impl Mark {
     fn new(previous: Option<&Self>, response: v1::ListErasedResponse, now: Instant) -> Self {
-        let v1::ListErasedResponse { completed_id, ends, .. } = response;
+        let v1::ListErasedResponse { completed_id, ends, trimmed, .. } = response;
         let unchanged = previous.filter(|it| it.completed_id == completed_id);
         let changed_at = unchanged.map_or(now, |it| it.changed_at);
-        Self { completed_id, ends, changed_at, received_at: now }
+        Self { completed_id, ends, trimmed, changed_at, received_at: now }
+    }
+
+    fn verdict(&self, Held { key, handle, .. }: Held<'_>) -> Verdict {
+        let partition = handle.id.index.get();
+        if self.trimmed.get(partition as usize).is_some_and(|end| handle.offset < *end) {
+            Verdict::Trimmed
+        } else if key.is_some() && self.may_cover(partition, handle.offset, handle.fetched_at) {
+            Verdict::Doubtful
+        } else {
+            Verdict::Kept
+        }
     }
 
     /// Nodes serve the records of an erasure until it is complete.
@@ -83,17 +103,19 @@ impl ErasureCheck {
         Self { client: client.clone(), marks: Mutex::default() }
     }
 
-    /// Acknowledges and counts the erased messages, and returns for each message whether it is
-    /// erased. A fetch or a mark that is younger than `age_max` is trusted. Cancel-safe.
+    /// Acknowledges and counts the erased or trimmed messages, and returns for each message whether
+    /// it is one. A fetch or a mark that is younger than `age_max` is trusted. Cancel-safe.
     pub async fn skip(&self, messages: &[Held<'_>], age_max: Duration) -> Result<Vec<bool>> {
+        let mut are_erased = vec![false; messages.len()];
         let mut doubtful: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
         for (index, held) in messages.iter().enumerate() {
-            if self.is_doubtful(*held, age_max).await? {
-                doubtful.entry(held.handle.id.topic).or_default().push(index);
+            match self.verdict(*held, age_max).await? {
+                Verdict::Kept => {}
+                Verdict::Trimmed => are_erased[index] = true,
+                Verdict::Doubtful => doubtful.entry(held.handle.id.topic).or_default().push(index),
             }
         }
 
-        let mut are_erased = vec![false; messages.len()];
         for indexes in doubtful.values() {
             let mut rest = indexes.as_slice();
             while let Some(first) = rest.first() {
@@ -116,10 +138,10 @@ impl ErasureCheck {
         Ok(are_erased)
     }
 
-    async fn is_doubtful(&self, held: Held<'_>, age_max: Duration) -> Result<bool> {
+    async fn verdict(&self, held: Held<'_>, age_max: Duration) -> Result<Verdict> {
         let handle = held.handle;
-        if held.key.is_none() || handle.age() < age_max {
-            return Ok(false);
+        if handle.age() < age_max {
+            return Ok(Verdict::Kept);
         }
 
         let shared = Arc::clone(self.marks.lock().entry(handle.id.topic).or_default());
@@ -129,10 +151,7 @@ impl ErasureCheck {
             *mark = Some(Mark::new(mark.as_ref(), response, Instant::now()));
         }
 
-        let partition = handle.id.index.get();
-        Ok(mark
-            .as_ref()
-            .is_some_and(|it| it.may_cover(partition, handle.offset, handle.fetched_at)))
+        Ok(mark.as_ref().map_or(Verdict::Kept, |it| it.verdict(held)))
     }
 
     /// Asks about records in the topic of `held`.

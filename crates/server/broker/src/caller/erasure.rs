@@ -113,8 +113,8 @@ impl Caller {
         Ok(descriptions)
     }
 
-    /// The erasures of a topic that this node knows, oldest first. Needs `subscribe`. The topic may
-    /// have been deleted. Cancel-safe.
+    /// The erasures of a topic that this node knows, oldest first, and the offset below which each
+    /// partition was trimmed. Needs `subscribe`. The topic may have been deleted. Cancel-safe.
     ///
     /// # Errors
     /// [`ErasureError::Access`].
@@ -122,13 +122,18 @@ impl Caller {
         &self,
         name: &str,
         id: TopicId,
-    ) -> Result<Vec<Arc<Erasure>>, ErasureError> {
+    ) -> Result<(Vec<Arc<Erasure>>, Vec<u64>), ErasureError> {
         self.require(Action::Subscribe, name).await?;
 
         let has_topic =
             |erasure: &Erasure| erasure.topics.get(&id).is_some_and(|it| it.name.as_str() == name);
         let image = self.broker().image();
-        Ok(image.erasures.all().filter(|erasure| has_topic(erasure)).cloned().collect())
+        let erasures: Vec<_> =
+            image.erasures.all().filter(|erasure| has_topic(erasure)).cloned().collect();
+
+        let has_name = image.topic_by_id(&id).is_some_and(|topic| topic.name.as_str() == name);
+        let trimmed = if has_name { image.erasures.trims.ends(id) } else { Vec::new() };
+        Ok((erasures, trimmed))
     }
 
     async fn confirmed_image(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {

@@ -13,7 +13,7 @@ use super::ProduceError;
 
 /// A quick test of a batch's decompressed records, so that other batches are not decoded.
 pub(super) fn may_be_in(image: &Image, section: &[u8]) -> bool {
-    !image.erasures.is_empty()
+    image.erasures.all().next().is_some()
         && memchr::memmem::find(section, dead_letters::OFFSET_HEADER.as_bytes()).is_some()
 }
 

@@ -53,7 +53,7 @@ async fn list_erased(
     let v1::ListErasedRequest { topic, topic_id, records } = request;
     let id = validate::topic_id(&topic_id, || "topic_id".to_owned())?;
     validate::count(records.len(), "records")?;
-    let erasures = call.caller.erasures_of(&topic, id).await?;
+    let (erasures, trimmed) = call.caller.erasures_of(&topic, id).await?;
 
     let mut yield_budget = YieldBudget::default();
     let mut ends: Vec<u64> = Vec::new();
@@ -73,7 +73,7 @@ async fn list_erased(
     }
 
     let completed_id = erasures.last().filter(|it| it.is_complete()).map(|it| it.id);
-    Ok(v1::ListErasedResponse { completed_id, ends, are_erased, error: None })
+    Ok(v1::ListErasedResponse { completed_id, ends, are_erased, trimmed, error: None })
 }
 
 fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
