@@ -3,7 +3,8 @@
 //! An event is *bad* if it still fails after the target has accepted another one. Only then does its
 //! limit of attempts apply. But bad events can fill a sink, so that no other event is sent. While the
 //! target responds only with errors, one event per [`RELEASE_INTERVAL`] therefore becomes a dead
-//! letter, and the next event takes its place.
+//! letter, and the next event takes its place. While many events are failing, that number doubles
+//! in each interval, so the time to pass a run of bad events grows only with its logarithm.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -18,6 +19,8 @@ pub(crate) const EXHAUSTED: &str = "max-attempts";
 pub(crate) const EVENT_PAUSE_MAX: Duration = Duration::from_secs(300);
 const ATTEMPTS_MAX: u32 = 8;
 const RELEASE_INTERVAL: Duration = Duration::from_secs(300);
+/// The number of failing events from which the releases per interval double.
+const LONG_RUN_MIN: usize = 1_000;
 /// An event that has not failed for this long was erased, or has moved to another process.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(1_200);
 /// An event's pause is at least this long for each other event that is failing. Retries precede new
@@ -53,7 +56,11 @@ pub(crate) struct Attempts {
     pruned_at: Option<Instant>,
     /// When the newest request that succeeded was sent.
     accepted_at: Option<Instant>,
+    /// When the current interval of releases began.
     released_at: Option<Instant>,
+    releases_left: u32,
+    /// The releases of the next interval, if the run is long.
+    next_releases: u32,
     paused_until: Option<Instant>,
     next_pause: Duration,
 }
@@ -73,6 +80,8 @@ impl Attempts {
             pruned_at: None,
             accepted_at: None,
             released_at: None,
+            releases_left: 0,
+            next_releases: 1,
             paused_until: None,
             next_pause: PAUSE_MIN,
         }
@@ -82,6 +91,8 @@ impl Attempts {
     pub(crate) fn accept(&mut self, position: &str, sent_at: Instant) {
         self.histories.remove(position);
         self.accepted_at = self.accepted_at.max(Some(sent_at));
+        self.releases_left = 0;
+        self.next_releases = 1;
         self.next_pause = PAUSE_MIN;
     }
 
@@ -121,11 +132,21 @@ impl Attempts {
 
     /// Whether an event that is not known to be bad gives its place to the next one.
     fn release(&mut self, fault: Fault, now: Instant) -> bool {
-        let is_due = self.released_at.is_none_or(|at| now - at >= RELEASE_INTERVAL);
-        if fault != Fault::Failed || !is_due {
+        if fault != Fault::Failed {
             return false;
         }
-        self.released_at = Some(now);
+
+        if self.released_at.is_none_or(|at| now - at >= RELEASE_INTERVAL) {
+            let is_long_run = self.histories.len() >= LONG_RUN_MIN;
+            self.released_at = Some(now);
+            self.releases_left = if is_long_run { self.next_releases } else { 1 };
+            self.next_releases = self.releases_left.saturating_mul(2);
+        }
+
+        if self.releases_left == 0 {
+            return false;
+        }
+        self.releases_left -= 1;
         true
     }
 
@@ -162,11 +183,25 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_creates_at_most_one_dead_letter_in_five_minutes() {
+    fn an_outage_with_few_events_creates_at_most_one_dead_letter_in_five_minutes() {
         for (status, expected) in [(307, 0), (401, 0), (404, 0), (429, 0), (502, 0), (500, 2)] {
             let count = dead_letters(&mut Attempts::new(None), status, Instant::now(), 600);
             assert_eq!(count, expected, "{status}");
         }
+    }
+
+    #[test]
+    fn a_long_run_of_bad_events_drains_twice_as_fast_in_each_interval() {
+        let start = Instant::now();
+        let mut attempts = Attempts::new(NonZeroU32::new(2));
+        let mut held = Vec::from_iter((0..2 * LONG_RUN_MIN).map(|offset| offset.to_string()));
+
+        let released = [0_u32, 1, 2, 3, 4].map(|round| {
+            let now = start + round * RELEASE_INTERVAL;
+            held.extract_if(.., |it| attempts.fail(it, Fault::Failed, now).is_none()).count()
+        });
+
+        assert_eq!(released, [0, 1, 2, 4, 8]);
     }
 
     #[test]
