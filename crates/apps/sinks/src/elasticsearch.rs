@@ -134,7 +134,7 @@ impl Elasticsearch {
 
             let mut actions = take_due(&mut deferred);
             for event in batch {
-                if !source.selects(&event) {
+                if event.handle.has_dead_letter() || !source.selects(&event) {
                     event.ack_later();
                     continue;
                 }

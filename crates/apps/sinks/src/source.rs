@@ -212,13 +212,19 @@ impl Source {
     }
 
     /// Stores the dead letter of an event that the target will never accept.
-    pub(crate) async fn reject(&self, event: &Record, kind: &str, why: &str) -> Result<()> {
+    pub(crate) async fn reject(&self, event: &Message, kind: &str, why: &str) -> Result<()> {
+        if event.handle.has_dead_letter() {
+            return Ok(());
+        }
+
         let failure = Failure::new(kind, why);
         let template = &self.subscription.dead_letters;
         let position = origin(&event.topic, event.partition, event.offset);
         tracing::warn!("sink {}: storing a dead letter of {position}: {kind}", self.name());
         let attempts = 1;
-        self.letters.store(event, Some(&self.group), attempts, &failure, template).await
+        self.letters.store(event, Some(&self.group), attempts, &failure, template).await?;
+        event.handle.note_dead_letter();
+        Ok(())
     }
 }
 

@@ -32,6 +32,7 @@ mod config;
 mod erased;
 mod events;
 mod lease;
+mod letters;
 mod member;
 mod message;
 mod pattern;

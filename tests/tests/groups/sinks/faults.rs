@@ -249,6 +249,33 @@ async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased_or_trimmed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_repeats_no_dead_letter_behind_a_waiting_event() -> Result<()> {
+    let scene = Scene::new(Target::default()).await?;
+    scene.publish("a", 0..2).await?;
+    let handler = |event: Attempt| {
+        let nack = if event.offset == 0 {
+            Nack::defer(WAIT, "the database is down")
+        } else {
+            Nack::dead_letter("the database rejects it")
+        };
+        std::future::ready(Err::<(), _>(nack))
+    };
+
+    for last in [2, 3] {
+        scene.publish("a", [last]).await?;
+        let is_stored = until("the last dead letter", WAIT, async || {
+            ensure!(scene.numbers("a.dlq").await?.contains(&last));
+            Ok(())
+        });
+        let builder = scene.client.subscribe(["a"]).group("worker").start_at(Start::Earliest);
+        Box::pin(Worker::new(builder).run_until(handler, Box::pin(is_stored))).await?;
+    }
+
+    assert_eq!(scene.numbers("a.dlq").await?, [1, 2, 3]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn by_default_good_events_do_not_wait_for_a_thousand_bad_ones() -> Result<()> {
     let scene = Scene::new(Target::default()).await?;
     scene.publish("a", (FIRST_BAD..FIRST_BAD + 1_000).chain(0..1_000)).await?;

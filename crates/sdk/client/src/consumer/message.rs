@@ -142,6 +142,18 @@ impl Handle {
         self.table.ack_later(self.id, &self.loss_reason, self.offset);
     }
 
+    /// Records that the message's dead letter is stored. The next commit tells later owners.
+    pub fn note_dead_letter(&self) {
+        self.table.with_letters(self.id, &self.loss_reason, |it| it.add(self.offset));
+    }
+
+    /// Whether the message's dead letter is known to be stored.
+    pub fn has_dead_letter(&self) -> bool {
+        self.table
+            .with_letters(self.id, &self.loss_reason, |it| it.contains(self.offset))
+            .unwrap_or(false)
+    }
+
     /// The time since the message was fetched.
     pub fn age(&self) -> Duration {
         self.fetched_at.elapsed()

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::lease::Lease;
+use super::letters::Letters;
 use super::tracker::Tracker;
 use crate::error::AckError;
 use crate::metrics::Consuming;
@@ -174,6 +175,7 @@ impl Table {
         start: u64,
         committed: Option<u64>,
         crashes: Crashes,
+        letters: Letters,
     ) {
         let mut state = self.lock();
         #[cfg(feature = "sim")]
@@ -189,6 +191,7 @@ impl Table {
         owned.committed = committed;
         owned.notes = Notes::starting(crashes, self.is_worker);
         owned.tracker = Tracker::new(start);
+        owned.tracker.letters = letters;
         self.resume_reading(partition.id, &mut state);
     }
 
@@ -302,6 +305,18 @@ impl Table {
             Ok(owned) => owned.is_revoking(),
             Err(_) => true,
         }
+    }
+
+    /// Reads or changes the dead letters of a partition, unless it is no longer this member's.
+    pub(super) fn with_letters<T>(
+        &self,
+        id: PartitionId,
+        loss_reason: &LossReason,
+        access: impl FnOnce(&mut Letters) -> T,
+    ) -> Option<T> {
+        let mut state = self.lock();
+        let owned = state.still_owned(id, loss_reason).ok()?;
+        Some(access(&mut owned.tracker.letters))
     }
 
     /// Number of unacknowledged messages that the application holds.

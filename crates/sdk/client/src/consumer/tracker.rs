@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
+use super::letters::Letters;
+
 /// A message that was delivered.
 #[derive(Clone, Copy, Debug)]
 struct HandedOut {
@@ -39,11 +41,20 @@ pub(crate) struct Tracker {
     acked: usize,
     /// Entries in state [`AckState::Dropped`].
     dropped: usize,
+    pub(super) letters: Letters,
 }
 
 impl Tracker {
     pub(crate) fn new(start: u64) -> Self {
-        Self { handed_out: BTreeMap::new(), start, next: start, held: 0, acked: 0, dropped: 0 }
+        Self {
+            handed_out: BTreeMap::new(),
+            start,
+            next: start,
+            held: 0,
+            acked: 0,
+            dropped: 0,
+            letters: Letters::default(),
+        }
     }
 
     /// The offset at which reading began.

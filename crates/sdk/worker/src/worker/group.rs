@@ -83,6 +83,11 @@ where
     /// Calls the handler until the event is processed, dead-lettered, or left for the next start.
     async fn process(&self, message: Message) -> Result<(), RunError<Error>> {
         let handle = Arc::clone(&message.handle);
+        if handle.has_dead_letter() {
+            handle.ack_later();
+            return Ok(());
+        }
+
         let undecodable = message.undecodable.clone();
         let mut event = message.into_record();
         if let Some(undecodable) = undecodable {
@@ -282,6 +287,7 @@ where
             }
         }
 
+        handle.note_dead_letter();
         handle.ack_later();
         Ok(())
     }

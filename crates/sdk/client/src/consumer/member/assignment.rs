@@ -105,7 +105,13 @@ impl Member {
                     if start.committed.is_none() && self.config.start != Start::Earliest.into() {
                         self.committing.end_interval();
                     }
-                    self.table.start(&partition, start.offset, start.committed, start.crashes);
+                    self.table.start(
+                        &partition,
+                        start.offset,
+                        start.committed,
+                        start.crashes,
+                        start.letters,
+                    );
                 }
                 Some(Err(error)) => self.table.output.put_failure(partition.id, error),
                 None => unresolved.push(partition),

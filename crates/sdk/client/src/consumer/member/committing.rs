@@ -176,7 +176,7 @@ impl Member {
             partition: commit.id.index.get(),
             offset: commit.position,
             leader_epoch: NO_LEADER_EPOCH,
-            metadata: commit.crashes.text(),
+            metadata: format!("{}{}", commit.crashes.text(), commit.letters.text),
         });
         v1::CommitOffsetsRequest {
             group: self.config.group.to_string(),

@@ -12,6 +12,7 @@ use super::{LookupResults, NewlyAssigned};
 use crate::call::Target;
 use crate::cluster_view::Topic;
 use crate::consumer::config::{Config, StartAt};
+use crate::consumer::letters::Letters;
 use crate::consumer::table::Crashes;
 use crate::error::NoPosition;
 use crate::position::{End, Start};
@@ -48,6 +49,7 @@ pub(super) struct Beginning {
     /// The crash notes stored with the group's position. They identify events that crash the
     /// process.
     pub(super) crashes: Crashes,
+    pub(super) letters: Letters,
 }
 
 /// The lookup result for one partition.
@@ -302,7 +304,9 @@ async fn try_look_up(
             }
             Ok(bounds) => {
                 let crashes = Crashes::default();
-                let beginning = Beginning { offset: bounds.start, committed: None, crashes };
+                let letters = Letters::default();
+                let beginning =
+                    Beginning { offset: bounds.start, committed: None, crashes, letters };
                 starts.insert(id, Ok(beginning));
             }
         }
@@ -338,7 +342,8 @@ async fn fetch_positions(
         let Some(topic) = TopicId::from_slice(&topic_id) else { continue };
         let id = PartitionId::new(topic, PartitionIndex::new(partition));
         let crashes = Crashes::parse(&metadata);
-        positions.insert(id, Beginning { offset, committed: Some(offset), crashes });
+        let letters = Letters::parse(&metadata);
+        positions.insert(id, Beginning { offset, committed: Some(offset), crashes, letters });
     }
     Ok(positions)
 }

@@ -7,6 +7,7 @@ use quipu_types::limits::REQUEST_PARTITIONS_MAX;
 use tokio::time::Instant;
 
 use super::{Crashes, LossReason, Owned, Phase, Table};
+use crate::consumer::letters::LetterNote;
 use crate::error::AckError;
 use crate::record::TopicPartition;
 
@@ -18,6 +19,7 @@ pub(in crate::consumer) struct Commit {
     pub(in crate::consumer) position: u64,
     /// The crash notes stored with it.
     pub(in crate::consumer) crashes: Crashes,
+    pub(in crate::consumer) letters: LetterNote,
     loss_reason: LossReason,
 }
 
@@ -59,6 +61,7 @@ impl Table {
                 id: *id,
                 position: owned.tracker.position(),
                 crashes: owned.crashes(now),
+                letters: owned.tracker.letters.note(owned.tracker.position()),
                 loss_reason: owned.loss_reason.clone(),
             })
             .collect()
@@ -88,6 +91,7 @@ impl Table {
         let Ok(owned) = state.still_owned(commit.id, &commit.loss_reason) else { return };
         owned.committed = Some(commit.position);
         owned.notes.stored.clone_from(&commit.crashes);
+        owned.tracker.letters.record_commit(commit.position, &commit.letters);
 
         // Wake the waiters only if the stored notes are still current. They may be out of date,
         // because handling of another event may have started in the meantime.
@@ -124,6 +128,7 @@ impl Owned {
         // different start setting, and to compute the group's lag while it has no members.
         let has_changed = self.committed != Some(position)
             || self.notes.stored != self.crashes(now)
+            || !self.tracker.letters.is_stored()
             || self.notes.is_awaited();
 
         if self.phase == Phase::Starting || !has_changed {

@@ -249,7 +249,7 @@ mod tests {
         let table = Arc::new(Table::new(4, true));
         let id = PartitionId::new(TopicId::from_bytes([7; 16]), PartitionIndex::new(0));
         let taken = table.acquire(id, "fees".into(), Consuming::new("test", "fees", "sms"));
-        table.start(&taken, 0, Some(0), Crashes::parse(note));
+        table.start(&taken, 0, Some(0), Crashes::parse(note), <_>::default());
         let generation = table.lock().owned[&id].generation;
         let event = |offset| {
             let (loss_reason, metrics) = table.hand_out(id, generation, offset).unwrap();
