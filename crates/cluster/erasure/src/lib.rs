@@ -9,9 +9,11 @@
 //!   reports what it has found before it erases it; every step of a round may be repeated.
 //! - Start reading at [`ErasureService::begin`], then `task.rs`.
 
+mod checks;
 mod service;
 mod task;
 
+pub use checks::KeyChecks;
 pub use service::{
     ErasureDescription, ErasureEnv, ErasureError, ErasureService, NOT_COVERED, StartErasure,
     Topics, select,

@@ -107,6 +107,9 @@ pub enum ErasureError {
     #[error("there is no erasure {id}: `quipu erase list` shows those that the cluster has kept")]
     #[op(UnknownErasure, effect = None, id)]
     Unknown { id: u64 },
+    #[error("a user may check {limit} keys per second for erasures at each node: slow down")]
+    #[op(Throttled, effect = None, retry = *pause, limit)]
+    TooManyChecks { limit: u64, pause: Duration },
     #[error(transparent)]
     Refused(#[from] ErasureRefusal),
     #[error(transparent)]

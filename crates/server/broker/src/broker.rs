@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_erasure::ErasureService;
+use quipu_erasure::{ErasureService, KeyChecks};
 use quipu_groups::Coordinator;
 use quipu_hosting::{FollowerReads, Hosting};
 use quipu_indexes::Indexes;
@@ -47,6 +47,7 @@ pub(crate) struct Inner {
     pub(crate) restorer: Restorer,
     pub(crate) audit: Arc<AuditLog>,
     pub(crate) erasure: Arc<ErasureService>,
+    pub(crate) key_checks: Mutex<KeyChecks>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspection_permits: Semaphore,
     pub(crate) compression: Sampler,

@@ -86,6 +86,7 @@ impl Broker {
             accounts: Accounts::default(),
             stand_ins: StandIns::default(),
             meters: Mutex::default(),
+            key_checks: Mutex::default(),
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });

@@ -20,6 +20,8 @@ use crate::{Client, Error, Result, TopicId};
 const REQUEST_KEYS_MAX: usize = 1_000;
 /// The size of the keys in one request, unless one key is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Subtracted from the age of an erasure, in case the cluster's time has jumped.
+const AGE_MARGIN: Duration = Duration::from_secs(60);
 
 /// Locked during a request, so that concurrent checks share its response.
 type SharedMark = Arc<tokio::sync::Mutex<Option<Mark>>>;
@@ -54,7 +56,7 @@ struct Mark {
     completed_id: Option<u64>,
     ends: Vec<u64>,
     trimmed: Vec<u64>,
-    /// When this `completed_id` was first received.
+    /// When this `completed_id` was complete at the latest.
     changed_at: Instant,
     received_at: Instant,
 }
@@ -69,9 +71,14 @@ enum Verdict {
 
 impl Mark {
     fn new(previous: Option<&Self>, response: v1::ListErasedResponse, now: Instant) -> Self {
-        let v1::ListErasedResponse { completed_id, ends, trimmed, .. } = response;
-        let unchanged = previous.filter(|it| it.completed_id == completed_id);
-        let changed_at = unchanged.map_or(now, |it| it.changed_at);
+        let v1::ListErasedResponse { completed_id, completed_age_ms, ends, trimmed, .. } = response;
+        let age = Duration::from_millis(completed_age_ms).saturating_sub(AGE_MARGIN);
+        let changed_at = match previous {
+            Some(previous) if previous.completed_id == completed_id => previous.changed_at,
+            Some(_) => now,
+            // Nodes limit the checks of keys, so an old erasure must not cause any at each start.
+            None => now.checked_sub(age).unwrap_or(now),
+        };
         Self { completed_id, ends, trimmed, changed_at, received_at: now }
     }
 

@@ -136,6 +136,26 @@ impl Caller {
         Ok((erasures, trimmed))
     }
 
+    /// Counts keys that are compared with the erasures of a topic, unless the caller may erase there.
+    ///
+    /// # Errors
+    /// [`ErasureError::TooManyChecks`].
+    pub fn admit_key_checks(&self, topic: &str, keys: usize) -> Result<(), ErasureError> {
+        if keys == 0 || self.rights()?.allows(Action::Delete, topic) {
+            return Ok(());
+        }
+        let now = self.broker().clock().monotonic();
+        self.broker().inner.key_checks.lock().admit(self.principal(), keys, now)
+    }
+
+    /// The milliseconds since an erasure was completed, or 0.
+    #[must_use]
+    pub fn completed_age_ms(&self, erasure: &Erasure) -> u64 {
+        let now = self.broker().cluster_time();
+        let completed = erasure.completed.unwrap_or(now);
+        u64::try_from(now.get().saturating_sub(completed.get())).unwrap_or(0)
+    }
+
     async fn confirmed_image(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {
         if !self.broker().node.confirm_image(deadline).await {
             return Err(RouteError::MetadataUnavailable);

@@ -54,6 +54,7 @@ async fn list_erased(
     let id = validate::topic_id(&topic_id, || "topic_id".to_owned())?;
     validate::count(records.len(), "records")?;
     let (erasures, trimmed) = call.caller.erasures_of(&topic, id).await?;
+    call.caller.admit_key_checks(&topic, records.len())?;
 
     let mut yield_budget = YieldBudget::default();
     let mut ends: Vec<u64> = Vec::new();
@@ -73,7 +74,15 @@ async fn list_erased(
     }
 
     let completed_id = erasures.last().filter(|it| it.is_complete()).map(|it| it.id);
-    Ok(v1::ListErasedResponse { completed_id, ends, are_erased, trimmed, error: None })
+    let completed_age_ms = erasures.last().map_or(0, |it| call.caller.completed_age_ms(it));
+    Ok(v1::ListErasedResponse {
+        completed_id,
+        completed_age_ms,
+        ends,
+        are_erased,
+        trimmed,
+        error: None,
+    })
 }
 
 fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
