@@ -20,6 +20,13 @@ pub const GROUP: &str = "quipu.dlq";
 /// The default dead-letter topic of a topic has the topic's name followed by this suffix.
 pub const TOPIC_SUFFIX: &str = ".dlq";
 
+/// The header of a dead letter that has the topic of its event.
+pub const TOPIC_HEADER: &str = "quipu-dlq-topic";
+/// The header of a dead letter that has the partition of its event.
+pub const PARTITION_HEADER: &str = "quipu-dlq-partition";
+/// The header of a dead letter that has the offset of its event.
+pub const OFFSET_HEADER: &str = "quipu-dlq-offset";
+
 /// Expands a template into the name of the dead-letter topic for `source`. `{topic}` is the name of
 /// the source topic, `{1}` is the first dot-separated part of that name, and `{2}` is the second
 /// part.

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use quipu_types::dead_letters::{OFFSET_HEADER, PARTITION_HEADER, REDRIVE_ORIGIN, TOPIC_HEADER};
 use quipu_types::record::RecordHeader;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -140,13 +141,13 @@ fn parse<T: DeserializeOwned>(json: &str) -> Option<T> {
 
 /// Where the event of a dead letter, or a redriven event, was first stored.
 fn original_position(headers: &[RecordHeader]) -> Option<Cow<'_, str>> {
-    if let Some(origin) = header_text(headers, "quipu-redrive-origin") {
+    if let Some(origin) = header_text(headers, REDRIVE_ORIGIN) {
         return Some(Cow::Borrowed(origin));
     }
 
-    let topic = header_text(headers, "quipu-dlq-topic")?;
-    let partition = header_text(headers, "quipu-dlq-partition")?;
-    let offset = header_text(headers, "quipu-dlq-offset")?;
+    let topic = header_text(headers, TOPIC_HEADER)?;
+    let partition = header_text(headers, PARTITION_HEADER)?;
+    let offset = header_text(headers, OFFSET_HEADER)?;
     Some(Cow::Owned(format!("{topic}/{partition}@{offset}")))
 }
 

@@ -3,17 +3,12 @@
 //! A consumer that had a record before its erasure can send a dead letter at any later time. That
 //! copy is above the end offsets of the erasure, so it is recognised by the origin in its headers.
 
-use quipu_types::dead_letters::TOPIC_SUFFIX;
+use quipu_types::dead_letters::{OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER, TOPIC_SUFFIX};
 use quipu_types::erasure::Erasure;
 use quipu_types::record::Record;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId, TopicName};
 
 use crate::image::Image;
-
-const TOPIC_HEADER: &str = "quipu-dlq-topic";
-const PARTITION_HEADER: &str = "quipu-dlq-partition";
-/// A header that every dead letter has.
-pub const OFFSET_HEADER: &str = "quipu-dlq-offset";
 
 /// Whether `record` in the topic `target` is the dead letter of a record that `erasure` covers.
 #[must_use]

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use quipu_client::framework::{REDRIVE_TIMESTAMP, Undecodable};
 use quipu_client::{Error, NewRecord, Record, Result};
 use quipu_types::TimestampMs;
-use quipu_types::dead_letters::{REDRIVE_COUNT as REDRIVES, origin, topic_of};
+use quipu_types::dead_letters::{
+    OFFSET_HEADER, PARTITION_HEADER, REDRIVE_COUNT as REDRIVES, TOPIC_HEADER, origin, topic_of,
+};
 pub use quipu_types::dead_letters::{REDRIVE_GROUP, REDRIVE_ORIGIN};
 use quipu_types::queue::{DUE_HEADER, TICKET_HEADER};
 use quipu_types::record::RecordHeader;
@@ -15,9 +17,6 @@ use quipu_types::stream::STORE_HEADERS;
 use super::{Audience, FailureDetails};
 
 const PREFIX: &str = "quipu-dlq-";
-const TOPIC: &str = "quipu-dlq-topic";
-const PARTITION: &str = "quipu-dlq-partition";
-const OFFSET: &str = "quipu-dlq-offset";
 const TIMESTAMP: &str = "quipu-dlq-timestamp";
 const GROUP: &str = "quipu-dlq-group";
 const SERVICE: &str = "quipu-dlq-service";
@@ -82,12 +81,12 @@ impl DeadLetter {
     pub fn read(record: Record) -> Self {
         let time = |key| number(&record, key).map(TimestampMs::new);
         let topic = record
-            .header_text(TOPIC)
+            .header_text(TOPIC_HEADER)
             .or_else(|| FOREIGN_TOPICS.into_iter().find_map(|key| record.header_text(key)));
         Self {
             topic: topic.map(Arc::from),
-            partition: number(&record, PARTITION),
-            offset: number(&record, OFFSET),
+            partition: number(&record, PARTITION_HEADER),
+            offset: number(&record, OFFSET_HEADER),
             timestamp: time(TIMESTAMP),
             group: record.header_text(GROUP).map(str::to_owned),
             service: record.header_text(SERVICE).map(str::to_owned),
@@ -232,9 +231,9 @@ pub(super) fn write(event: &Record, details: &FailureDetails<'_>, to: &str) -> N
     }
 
     headers.extend([
-        header(TOPIC, &event.topic),
-        header(PARTITION, event.partition),
-        header(OFFSET, event.offset),
+        header(TOPIC_HEADER, &event.topic),
+        header(PARTITION_HEADER, event.partition),
+        header(OFFSET_HEADER, event.offset),
         header(TIMESTAMP, event.happened_at().get()),
     ]);
     if let Some(reader) = details.reader {
@@ -295,13 +294,13 @@ fn content_bytes(event: &Record) -> usize {
 
 /// Whether a record is a dead letter.
 pub fn is_letter(record: &Record) -> bool {
-    record.header(TOPIC).is_some()
+    record.header(TOPIC_HEADER).is_some()
 }
 
 /// Whether a record is a dead letter in a dead-letter topic, and so needs no second one. Its headers
 /// alone do not show that, because any publisher can set or forward them.
 pub(super) fn is_stored_letter(record: &Record, template: &str) -> bool {
-    let Some(source) = record.header_text(TOPIC) else { return false };
+    let Some(source) = record.header_text(TOPIC_HEADER) else { return false };
     let topic: &str = &record.topic;
     topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq"))
         || topic_of(template, source).is_ok_and(|name| name == topic)
@@ -456,7 +455,7 @@ mod tests {
         ] {
             let plain = Record { topic: topic.into(), ..event() };
             assert!(!is_stored_letter(&plain, template), "{topic}");
-            let marked = Record { headers: vec![header(TOPIC, "fees")], ..plain };
+            let marked = Record { headers: vec![header(TOPIC_HEADER, "fees")], ..plain };
             assert_eq!(is_stored_letter(&marked, template), expected, "{topic}");
         }
     }

@@ -6,6 +6,7 @@
 use quipu_metadata::Image;
 use quipu_metadata::erasures::dead_letters;
 use quipu_types::TopicId;
+use quipu_types::dead_letters::OFFSET_HEADER;
 use quipu_types::limits::BATCH_BYTES_MAX;
 use quipu_types::record::ValidatedBatch;
 
@@ -14,7 +15,7 @@ use super::ProduceError;
 /// A quick test of a batch's decompressed records, so that other batches are not decoded.
 pub(super) fn may_be_in(image: &Image, section: &[u8]) -> bool {
     image.erasures.all().next().is_some()
-        && memchr::memmem::find(section, dead_letters::OFFSET_HEADER.as_bytes()).is_some()
+        && memchr::memmem::find(section, OFFSET_HEADER.as_bytes()).is_some()
 }
 
 /// The batch to store instead of `batch`, if that has such dead letters.
