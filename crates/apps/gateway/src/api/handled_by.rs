@@ -1,5 +1,6 @@
 //! The parameter `handled_by`: a request that publishes also waits until a queue has settled.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_client::queue::Queue;
@@ -17,6 +18,8 @@ pub(super) struct HandledBy {
     wait: Duration,
     /// It is known once a record is marked.
     queue: Option<Queue>,
+    /// The event types that the queue is known to deliver.
+    types: BTreeSet<Option<String>>,
     /// It is set by the first wait, and applies to all records together.
     deadline: Option<Instant>,
     _permit: Option<OwnedSemaphorePermit>,
@@ -33,16 +36,26 @@ impl HandledBy {
                 let wait = wait_time(wait.as_deref().or(Some("10s")))?;
                 let permit =
                     if wait.is_zero() { None } else { Some(call.session.stream_permit()?) };
-                Ok(Some(Self { name, wait, queue: None, deadline: None, _permit: permit }))
+                Ok(Some(Self {
+                    name,
+                    wait,
+                    queue: None,
+                    types: BTreeSet::new(),
+                    deadline: None,
+                    _permit: permit,
+                }))
             }
         }
     }
 
     /// Checks that the queue would deliver the record, and tells its handlers not to skip it.
     pub(super) async fn mark(&mut self, call: &Call, record: NewRecord) -> Result<NewRecord> {
-        let event_type = header_text(&record.headers, "ce_type");
-        let queues = call.session.client.queues();
-        self.queue = Some(queues.handler(&call.name, &self.name, event_type).await?);
+        let event_type = header_text(&record.headers, "ce_type").map(str::to_owned);
+        if !self.types.contains(&event_type) {
+            let queues = call.session.client.queues();
+            self.queue = Some(queues.handler(&call.name, &self.name, event_type.as_deref()).await?);
+            self.types.insert(event_type);
+        }
         Ok(record.header(quipu_events::HANDLED_BY, self.name.clone()))
     }
 
