@@ -365,7 +365,7 @@ impl Broker {
         if batch.header().has_gaps() {
             tracing::info!(
                 topic = %topic.name, partition = %partition.index,
-                "dropping dead letters of erased records"
+                "dropping dead letters or redrives of erased records"
             );
         }
         Ok(Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired })

@@ -142,7 +142,8 @@ async fn walk(removal: Removal) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_late_dead_letter_is_erased_only_within_the_reach_of_the_erasure() -> Result<()> {
+async fn a_late_dead_letter_or_redrive_is_erased_only_within_the_reach_of_the_erasure() -> Result<()>
+{
     let bench = Bench::start(1, &SETTINGS).await?;
     bench.run("topic create jobs --partitions 1").await?;
     bench.client.publish(NewRecord::new("jobs", MARKER).key(MARKER)).await?;
@@ -156,6 +157,15 @@ async fn a_late_dead_letter_is_erased_only_within_the_reach_of_the_erasure() -> 
         }
         let letters = bench.events(topic).await?;
         ensure!(letters.len() == expected, "{topic}: {letters:?}");
+    }
+
+    for (topic, expected) in [("jobs", 1), ("other", 4)] {
+        for origin in ["jobs/0@0", "jobs/0@1"] {
+            let event = NewRecord::new(topic, MARKER).key(MARKER);
+            bench.client.publish(event.header("quipu-redrive-origin", origin)).await?;
+        }
+        let events = bench.events(topic).await?;
+        ensure!(events.len() == expected, "{topic}: {events:?}");
     }
     Ok(())
 }

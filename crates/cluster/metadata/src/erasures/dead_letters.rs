@@ -1,29 +1,38 @@
-//! Recognises the dead letter of an erased record.
+//! Recognises the dead letter of an erased record, and its redriven event.
 //!
 //! A consumer that had a record before its erasure can send a dead letter at any later time. That
 //! copy is above the end offsets of the erasure, so it is recognised by the origin in its headers.
+//! The same holds for a redrive that had read the dead letter before the erasure.
 
-use quipu_types::dead_letters::{OFFSET_HEADER, PARTITION_HEADER, TOPIC_HEADER, TOPIC_SUFFIX};
+use quipu_types::dead_letters::{
+    OFFSET_HEADER, PARTITION_HEADER, REDRIVE_ORIGIN, TOPIC_HEADER, TOPIC_SUFFIX, parse_origin,
+};
 use quipu_types::erasure::Erasure;
 use quipu_types::record::Record;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId, TopicName};
 
 use crate::image::Image;
 
-/// Whether `record` in the topic `target` is the dead letter of a record that `erasure` covers.
+/// Whether `record` in the topic `target` is such a copy of a record that `erasure` covers.
 #[must_use]
 pub fn is_erased_by(erasure: &Erasure, image: &Image, target: TopicId, record: &Record) -> bool {
-    Letter::parse(target, record).is_some_and(|letter| letter.is_erased_by(erasure, image))
+    origins(target, record).any(|origin| origin.is_erased_by(erasure, image))
 }
 
 /// Like [`is_erased_by`], for all stored erasures.
 #[must_use]
 pub fn is_erased(image: &Image, target: TopicId, record: &Record) -> bool {
-    let Some(letter) = Letter::parse(target, record) else { return false };
-    image.erasures.all().any(|erasure| letter.is_erased_by(erasure, image))
+    origins(target, record)
+        .any(|origin| image.erasures.all().any(|erasure| origin.is_erased_by(erasure, image)))
 }
 
-struct Letter<'a> {
+/// The dead letter of a redriven event has two.
+fn origins(target: TopicId, record: &Record) -> impl Iterator<Item = Origin<'_>> {
+    Origin::of_letter(target, record).into_iter().chain(Origin::of_redrive(target, record))
+}
+
+/// The record from which one in the topic `target` was copied.
+struct Origin<'a> {
     target: TopicId,
     key: &'a [u8],
     source: TopicName,
@@ -31,8 +40,8 @@ struct Letter<'a> {
     offset: Offset,
 }
 
-impl<'a> Letter<'a> {
-    fn parse(target: TopicId, record: &'a Record) -> Option<Self> {
+impl<'a> Origin<'a> {
+    fn of_letter(target: TopicId, record: &'a Record) -> Option<Self> {
         // No offset is above `i64::MAX`.
         let offset = u64::try_from(header(record, OFFSET_HEADER)?.parse::<i64>().ok()?).ok()?;
         Some(Self {
@@ -40,6 +49,17 @@ impl<'a> Letter<'a> {
             key: record.key.as_deref()?,
             source: TopicName::new(header(record, TOPIC_HEADER)?).ok()?,
             index: PartitionIndex::new(header(record, PARTITION_HEADER)?.parse().ok()?),
+            offset: Offset::new(offset),
+        })
+    }
+
+    fn of_redrive(target: TopicId, record: &'a Record) -> Option<Self> {
+        let (source, index, offset) = parse_origin(header(record, REDRIVE_ORIGIN)?)?;
+        Some(Self {
+            target,
+            key: record.key.as_deref()?,
+            source: TopicName::new(source).ok()?,
+            index: PartitionIndex::new(index),
             offset: Offset::new(offset),
         })
     }

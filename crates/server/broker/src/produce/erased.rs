@@ -1,4 +1,4 @@
-//! Replaces the dead letters of erased records with gaps, before they are stored.
+//! Replaces the dead letters and redrives of erased records with gaps, before they are stored.
 //!
 //! The batch is acknowledged, as if it had been stored and then erased. A consumer would otherwise
 //! retry, and could not continue after its record.
@@ -6,7 +6,7 @@
 use quipu_metadata::Image;
 use quipu_metadata::erasures::dead_letters;
 use quipu_types::TopicId;
-use quipu_types::dead_letters::OFFSET_HEADER;
+use quipu_types::dead_letters::{OFFSET_HEADER, REDRIVE_ORIGIN};
 use quipu_types::limits::BATCH_BYTES_MAX;
 use quipu_types::record::ValidatedBatch;
 
@@ -14,11 +14,11 @@ use super::ProduceError;
 
 /// A quick test of a batch's decompressed records, so that other batches are not decoded.
 pub(super) fn may_be_in(image: &Image, section: &[u8]) -> bool {
-    image.erasures.all().next().is_some()
-        && memchr::memmem::find(section, OFFSET_HEADER.as_bytes()).is_some()
+    let has = |header: &str| memchr::memmem::find(section, header.as_bytes()).is_some();
+    image.erasures.all().next().is_some() && (has(OFFSET_HEADER) || has(REDRIVE_ORIGIN))
 }
 
-/// The batch to store instead of `batch`, if that has such dead letters.
+/// The batch to store instead of `batch`, if that has such copies.
 pub(super) fn remove(
     image: &Image,
     topic: TopicId,
