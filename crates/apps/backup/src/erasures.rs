@@ -11,6 +11,7 @@ use crate::repository::{Folder, Repository, erasure_name};
 
 impl Repository {
     /// Saves the erasure `id` and all earlier ones, without a backup. It need not be complete.
+    /// In the backups of another cluster, they apply to the topics with the same names.
     pub async fn save_erasure(
         &self,
         client: &Client,
@@ -25,7 +26,7 @@ impl Repository {
         point.abandon().await;
 
         let erasures = parse(&point.erasures)?;
-        if point.cluster_id != self.cluster.to_string() || erasures.iter().all(|it| it.id != id) {
+        if erasures.iter().all(|it| it.id != id) {
             return Err(Error::InvalidResponse {
                 what: format!("a backup point without erasure {id}"),
             });

@@ -60,32 +60,36 @@ pub(crate) async fn open(
     Ok(Repository::open(Vault::new(Objects::open(location).await?, key), cluster).await?)
 }
 
-/// Opens the backups of the erasing cluster, and warns about those of other clusters.
+/// Opens the backups of the clusters to which an erasure applies, and warns about the others.
 pub(crate) async fn open_for_erasure(
     location: &str,
-    cluster: Option<ClusterId>,
+    clusters: &[ClusterId],
     key: &BackupKey,
-) -> Result<Repository> {
+) -> Result<Vec<Repository>> {
     let key = key::read(key)?;
     let objects = Vault::new(Objects::open(location).await?, key);
     let all = Repository::all(&objects).await?;
-    let own = match Repository::open(objects, cluster).await {
-        Err(Error::UnknownCluster { .. }) => {
-            let message = format!(
-                "{location} has only backups of other clusters, so nothing was changed; run \
-                 `quipu backup create` first, or omit --backup"
-            );
-            return Err(Failure::with_code(NOT_FOUND, message));
-        }
-        result => result?,
-    };
+    if all.is_empty() {
+        return Err(Repository::no_backup(&objects).await.into());
+    }
 
-    for other in all.iter().map(Repository::cluster).filter(|it| *it != own.cluster()) {
+    let (chosen, others): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|it| clusters.contains(&it.cluster()));
+    for other in others.iter().map(Repository::cluster) {
         output::note(&format!(
-            "warning: the erasure does not apply to the backups of cluster {other} in {location}"
+            "warning: the erasure does not apply to the backups of cluster {other} in {location}; \
+             if this cluster was restored from them, add --former-cluster {other}"
         ));
     }
-    Ok(own)
+
+    if chosen.is_empty() {
+        let message = format!(
+            "{location} has only backups of other clusters, so nothing was changed; add \
+             --former-cluster, run `quipu backup create` first, or omit --backup"
+        );
+        return Err(Failure::with_code(NOT_FOUND, message));
+    }
+    Ok(chosen)
 }
 
 /// Parses `--at`.

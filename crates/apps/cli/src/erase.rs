@@ -14,7 +14,7 @@ use quipu_worker::DeadLetters;
 use crate::args::{EraseArgs, EraseVerb, Format, Global, SaveErasureArgs};
 use crate::backup::{self, Bar};
 use crate::confirm::confirm;
-use crate::exit::Failure;
+use crate::exit::{Failure, NOT_FOUND};
 use crate::output::{counted, optional};
 use crate::waiting::Remaining;
 use crate::{connect, output, start_point, waiting};
@@ -83,17 +83,32 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
     show(global, client, id, args.wait).await
 }
 
-/// Opens this cluster's backups in each location, which checks the locations and the key.
+/// Opens the backups of this cluster and its former ones, which checks the locations and the key.
 async fn open_backups(
     client: &Client,
     args: &SaveErasureArgs,
 ) -> anyhow::Result<Vec<(String, Repository)>> {
-    let mut repositories = Vec::new();
+    let mut clusters = args.former_cluster.clone();
+    if let Some(own) = client.cluster_id().and_then(|id| id.parse().ok()) {
+        clusters.push(own);
+    }
+
+    let mut repositories: Vec<(String, Repository)> = Vec::new();
     for location in &args.backup {
-        let cluster = client.cluster_id().and_then(|id| id.parse().ok());
-        let repository = backup::open_for_erasure(location, cluster, &args.key).await?;
-        repository.backups().await?;
-        repositories.push((location.clone(), repository));
+        for repository in backup::open_for_erasure(location, &clusters, &args.key).await? {
+            repository.backups().await?;
+            repositories.push((location.clone(), repository));
+        }
+    }
+
+    for former in &args.former_cluster {
+        if repositories.iter().all(|(_, it)| it.cluster() != *former) {
+            let message = format!(
+                "no location has a backup of cluster {former}, so nothing was changed; `quipu \
+                 backup list` shows the ids"
+            );
+            return Err(Failure::with_code(NOT_FOUND, message));
+        }
     }
     Ok(repositories)
 }
@@ -111,7 +126,8 @@ async fn save_in(
         drop(bar);
 
         let state = if result.is_ok() { "saved" } else { "not saved" };
-        output::note(&format!("erasure {id} is {state} in {location}"));
+        let cluster = repository.cluster();
+        output::note(&format!("erasure {id} is {state} in {location} for cluster {cluster}"));
         outcome = outcome.and(result);
     }
     outcome.with_context(|| {

@@ -171,6 +171,27 @@ async fn a_late_dead_letter_or_redrive_is_erased_only_within_the_reach_of_the_er
 }
 
 #[tokio::test]
+async fn an_erasure_reaches_the_backups_of_a_former_cluster() -> Result<()> {
+    let old = Bench::start(1, &[]).await?;
+    let backups = tempfile::tempdir()?;
+    let location = format!("{} --unencrypted", backups.path().display());
+    for key in [MARKER, "Ford"] {
+        old.run(&format!("pub jobs x --key {key} --create")).await?;
+    }
+    old.run(&format!("backup create {location}")).await?;
+    let former = old.client.cluster_id().context("the cluster's id")?;
+    let new = Bench::start(1, &[]).await?;
+    new.run(&format!("backup restore {location} --yes")).await?;
+
+    let start = format!("erase start --key {MARKER} --topic jobs --yes");
+    new.run(&format!("{start} --backup {location} --former-cluster {former}")).await?;
+
+    let exported = new.run(&format!("export jobs --backup {location}")).await?;
+    ensure!(exported.contains("Ford") && !exported.contains(MARKER), "{exported}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn no_place_has_a_record_or_its_key_after_an_erasure_or_a_trim() -> Result<()> {
     for removal in [Removal::Erasure, Removal::Trim] {
         Box::pin(walk(removal)).await.with_context(|| format!("{removal:?}"))?;

@@ -68,7 +68,7 @@ async fn a_restore_that_met_damage_continues_without_exactly_those_offsets() -> 
         queues.settle_one(job.receipt.ack()).await?;
     }
 
-    // The old cluster's backups are out of the reach of an erasure in the restored one.
+    // The old cluster's backups are in the reach of an erasure only if it names that cluster.
     let erase = "erase start --key a --topic jobs --backup b --dry-run";
     expect(&operator, erase, 3, "omit --backup").await?;
     expect(&operator, "backup create b", 0, "created backup").await?;

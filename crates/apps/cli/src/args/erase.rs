@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use quipu_types::ClusterId;
 
 use super::backup::BackupKey;
 
@@ -77,6 +78,10 @@ pub struct SaveErasureArgs {
     /// May be repeated.
     #[arg(long, value_name = "LOCATION")]
     pub backup: Vec<String>,
+    /// Also save it for the backups of this cluster, from which the current one was restored. May be
+    /// repeated.
+    #[arg(long, value_name = "ID", requires = "backup")]
+    pub former_cluster: Vec<ClusterId>,
     #[command(flatten)]
     pub key: BackupKey,
 }
