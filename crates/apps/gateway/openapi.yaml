@@ -49,6 +49,7 @@ paths:
       summary: Stream records as server-sent events
       description: >-
         The event `start` carries the first id.
+        The event `skipped` has a list of texts about undecodable batches that the stream passes.
         The data of an unnamed event is a Record. The event `reset` reports that the stream could not
         continue at its position, and `problem` that it ends; the data of both is a Problem. The
         default of `from` is `end`. Needs `subscribe` on the topic.
@@ -159,6 +160,7 @@ paths:
                         - $ref: "#/components/schemas/Record"
                         - { type: object, required: [ack], properties: { ack: { type: string } } }
                   skipped: { type: integer, description: The offsets that were deleted before the group read them. }
+                  undecodable: { type: array, items: { type: string }, description: "For each partition in which the response has passed undecodable batches, the first of them." }
         4XX: { $ref: "#/components/responses/Problem" }
         5XX: { $ref: "#/components/responses/Problem" }
   /v1/groups/{group}/acks:

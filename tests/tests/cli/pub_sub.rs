@@ -251,6 +251,8 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
         let page = curl.send("GET", "/v1/topics/orders/records", "").await?.json(200)?;
         ensure!(page["records"][1]["value"] == "after", "{page}");
         ensure!(page["skipped"][0].to_string().contains("from offset 1,"), "{page}");
+        let page = curl.send("POST", "/v1/groups/web/receive?topic=orders", "").await?.json(200)?;
+        ensure!(page["undecodable"][0].to_string().contains("from offset 1,"), "{page}");
     }
 
     // A worker records the offset ranges of the undecodable batches as dead letters.

@@ -186,10 +186,17 @@ impl Stream {
         fetched: Vec<quipu_client::Record>,
     ) -> Result<()> {
         let mut cursor = extent.starts();
-        let mut text = String::new();
-        let mut write_start = 0;
+        let lines = page::read(&self.call, extent, RECORDS_MAX, fetched).await?;
 
-        for line in page::read(&self.call, extent, RECORDS_MAX, fetched).await? {
+        // The report is first, so that no id passes a batch before the client knows of it.
+        let mut text = match extent.skipped().as_slice() {
+            [] => String::new(),
+            reasons => format!("event: skipped\ndata: {}\n", serde_json::json!(reasons)),
+        };
+        extent.undecodable.clear();
+
+        let mut write_start = 0;
+        for line in lines {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
                     writeln!(text, "id: {cursor}").expect("writing to a String cannot fail");

@@ -36,7 +36,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
             // Advance the group's positions here, or its lag would stay.
             advance_positions(&call, &unread.extent.starts()).await?;
         }
-        if !lines.is_empty() || unread.skipped_count > 0 {
+        if !lines.is_empty() || unread.skipped_count > 0 || !unread.extent.skipped().is_empty() {
             break (lines, unread);
         }
 
@@ -57,7 +57,12 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
 
     let skipped =
         if skipped_count > 0 { format!(",\"skipped\":{skipped_count}") } else { String::new() };
-    let body = format!("{{\"records\":[{}]{skipped}}}\n", Vec::from_iter(records).join(","));
+    let undecodable = match extent.skipped().as_slice() {
+        [] => String::new(),
+        reasons => format!(",\"undecodable\":{}", serde_json::json!(reasons)),
+    };
+    let body =
+        format!("{{\"records\":[{}]{skipped}{undecodable}}}\n", Vec::from_iter(records).join(","));
     Ok(json(call.exchange.memory().hold(body.into()).await?))
 }
 
