@@ -482,7 +482,7 @@ APPLICATIONS = Dashboard(
             ], "Events that failed after all retries, divided by acknowledged events. The line is the alert threshold.", "percentunit",
                   thresholds=[(None, GREEN), (0.01, RED)], line=True, runbooks=["PublishErrorRate"]),
             graph("Publish errors", [
-                Query(f"sum by (service, error) (rate(event_publish_errors_total{{{SERVICE}}}[5m]))",
+                Query(f"sum by (service, error) (rate(event_publish_error_codes_total{{{SERVICE}}}[5m]))",
                       "{{service}} {{error}}"),
             ], "By error code.", "cps", runbooks=["PublishErrorRate"]),
             Panel("Publish latency", "heatmap", [
@@ -538,7 +538,7 @@ APPLICATIONS = Dashboard(
                   [Query("sum(consumer_lag_messages) by (service)", "{{service}}")], "Consumer lag by service.", width=6),
             graph("rate(event_published_total[5m])", [Query(PUBLISHED)], "Event publishing rate.", "cps", width=6),
             graph("rate(event_publish_errors_total[5m]) / rate(event_published_total[5m])",
-                  [Query(f"sum without (error) (rate(event_publish_errors_total[5m])) / {PUBLISHED}")],
+                  [Query(f"rate(event_publish_errors_total[5m]) / {PUBLISHED}")],
                   "Error rate; errors of all codes together.", "percentunit", width=6),
             graph("circuit_breaker_state{service=…}", [Query(f"circuit_breaker_state{{{SERVICE}}}")],
                   "0 = CLOSED, 1 = OPEN, 2 = HALF_OPEN.", width=6, maximum=2),

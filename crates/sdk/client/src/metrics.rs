@@ -12,7 +12,9 @@ use crate::clock;
 
 const PUBLISHED: &str = "event_published_total";
 const PUBLISH_SECONDS: &str = "event_publish_duration_seconds";
+/// It has the labels of [`PUBLISHED`], because a query can divide only series with equal labels.
 const PUBLISH_ERRORS: &str = "event_publish_errors_total";
+const PUBLISH_ERROR_CODES: &str = "event_publish_error_codes_total";
 const CONSUMED: &str = "event_consumed_total";
 const PROCESSING_SECONDS: &str = "event_processing_duration_seconds";
 const PROCESSING_ERRORS: &str = "event_processing_errors_total";
@@ -30,6 +32,7 @@ pub(crate) struct Publishing {
     service: String,
     topic: String,
     published: Counter,
+    errors: Counter,
     seconds: Histogram,
 }
 
@@ -42,9 +45,16 @@ impl Publishing {
         let labels = [("service", service.clone()), ("topic", topic.clone())];
         let published = counter!(PUBLISHED, &labels);
         published.increment(0);
+        let errors = counter!(PUBLISH_ERRORS, &labels);
+        errors.increment(0);
 
-        let publishing =
-            Self { published, seconds: histogram!(PUBLISH_SECONDS, &labels), service, topic };
+        let publishing = Self {
+            published,
+            errors,
+            seconds: histogram!(PUBLISH_SECONDS, &labels),
+            service,
+            topic,
+        };
         for error in INITIALIZED_ERRORS {
             publishing.error_counter(error).increment(0);
         }
@@ -59,6 +69,7 @@ impl Publishing {
 
     /// Counts events whose delivery failed.
     pub(crate) fn record_failed(&self, events: u64, error: &str) {
+        self.errors.increment(events);
         self.error_counter(error).increment(events);
     }
 
@@ -66,7 +77,7 @@ impl Publishing {
         let error = error.to_owned();
         let service = self.service.clone();
         let topic = self.topic.clone();
-        counter!(PUBLISH_ERRORS, "service" => service, "topic" => topic, "error" => error)
+        counter!(PUBLISH_ERROR_CODES, "service" => service, "topic" => topic, "error" => error)
     }
 }
 
@@ -213,7 +224,11 @@ pub fn describe() {
         "Time from enqueuing the first event of a batch to the batch's acknowledgement, by \
          service and topic."
     );
-    describe_counter!(PUBLISH_ERRORS, "Events whose delivery failed, by service, topic and error.");
+    describe_counter!(PUBLISH_ERRORS, "Events whose delivery failed, by service and topic.");
+    describe_counter!(
+        PUBLISH_ERROR_CODES,
+        "Events whose delivery failed, by service, topic and error."
+    );
     describe_counter!(
         CONSUMED,
         "Events delivered to the application, by service, topic and, for group members, group."
