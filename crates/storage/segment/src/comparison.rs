@@ -37,9 +37,37 @@ pub fn without_trimmed(stored: Bytes, log_start: Offset) -> Bytes {
 #[cfg(test)]
 mod tests {
     use quipu_types::TimestampMs;
-    use quipu_types::record::{BatchBuilder, Record};
+    use quipu_types::record::{BatchBuilder, Record, RecordHeader};
 
     use super::*;
+
+    /// The models of segments and partitions use the function too, so they cannot find its faults.
+    #[test]
+    fn a_change_of_a_record_shows_unless_the_record_is_trimmed() {
+        let compared = |records: &[Record], log_start: usize| {
+            let mut builder = BatchBuilder::new(TimestampMs::new(0));
+            for record in records {
+                builder.push(record).unwrap();
+            }
+            without_trimmed(builder.finish_plain().bytes().clone(), Offset::new(log_start as u64))
+        };
+        let original = vec![Record::default(); 3];
+
+        for other in [
+            Record { key: Some("k".into()), ..Record::default() },
+            Record { value: Some("v".into()), ..Record::default() },
+            Record { headers: vec![RecordHeader::new("h", None)], ..Record::default() },
+        ] {
+            for index in [0, 1, 2] {
+                let mut changed = original.clone();
+                changed[index] = other.clone();
+                for start in [0, 1, 2] {
+                    let is_same = compared(&changed, start) == compared(&original, start);
+                    assert_eq!(is_same, index < start, "{other:?} at {index}, from {start}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn a_partly_trimmed_batch_is_compared_by_its_retained_records() {

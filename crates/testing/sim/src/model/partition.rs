@@ -6,7 +6,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_delivery::{Command, Queues};
 use quipu_partition::{AppendRefused, Appended, Floor, PartitionHandle, SlotCheck};
 use quipu_shard::{Outcome, Ownership, Stage};
-use quipu_types::record::ValidatedBatch;
+use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
+use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{LeaderEpoch, LogIndex, Offset, OffsetGaps, Progress, QueueId, Term};
 
 use super::producers::{KnownBatch, NextSequence, Producers};
@@ -265,9 +266,7 @@ impl PartitionModel {
                     );
                     return Err(Stop::Violation(extra));
                 };
-                // A replica erases the records below the log start at a time of its choice.
-                let retained = |batch| quipu_segment::without_trimmed(batch, found.log_start());
-                check(retained(stored) == retained(bytes.clone()), || {
+                check(is_same_batch(&stored, bytes, found.log_start()), || {
                     format!(
                         "the batch at offsets {base} to {end} of partition {id} differs from the \
                          model"
@@ -278,4 +277,34 @@ impl PartitionModel {
         }
         Ok(())
     }
+}
+
+/// A replica erases the records below the log start at a time of its choice. This decodes the
+/// batches, so that it shares no mistake with the code that erases or compares them.
+fn is_same_batch(stored: &Bytes, expected: &Bytes, log_start: Offset) -> bool {
+    if stored == expected {
+        return true;
+    }
+    let Some((header, records)) = retained(stored, log_start) else { return false };
+    let Some((expected_header, expected_records)) = retained(expected, log_start) else {
+        return false;
+    };
+
+    let place = |it: BatchHeader| (it.base_offset, it.last_offset_delta, it.leader_epoch);
+    let producer = |it: BatchHeader| {
+        (it.producer_id, it.producer_epoch, it.base_sequence, it.is_transactional())
+    };
+    header.base_offset < log_start
+        && place(header) == place(expected_header)
+        && producer(header) == producer(expected_header)
+        && records == expected_records
+}
+
+/// The header of a batch and its records from the log start on, if it can be decoded.
+fn retained(bytes: &Bytes, log_start: Offset) -> Option<(BatchHeader, Vec<(Offset, Record)>)> {
+    let batch = ValidatedBatch::parse(bytes.clone()).ok()?;
+    let decoded = quipu_compression::records(&batch, BATCH_PLAIN_BYTES_MAX).ok()?;
+    let mut records = decoded.collect::<Result<Vec<_>, _>>().ok()?;
+    records.retain(|(offset, _)| *offset >= log_start);
+    Some((*batch.header(), records))
 }
