@@ -108,7 +108,7 @@ pub enum ErasureError {
     #[op(UnknownErasure, effect = None, id)]
     Unknown { id: u64 },
     #[error("a user may check {limit} keys per second for erasures at each node: slow down")]
-    #[op(Throttled, effect = None, retry = *pause, limit)]
+    #[op(Throttled, effect = None, retry = *pause, quota = "erasure-checks", limit)]
     TooManyChecks { limit: u64, pause: Duration },
     #[error(transparent)]
     Refused(#[from] ErasureRefusal),
