@@ -20,6 +20,13 @@ pub const GROUP: &str = "quipu.dlq";
 /// The default dead-letter topic of a topic has the topic's name followed by this suffix.
 pub const TOPIC_SUFFIX: &str = ".dlq";
 
+/// The header of a dead letter that has the topic of its event.
+pub const TOPIC_HEADER: &str = "quipu-dlq-topic";
+/// The header of a dead letter that has the partition of its event.
+pub const PARTITION_HEADER: &str = "quipu-dlq-partition";
+/// The header of a dead letter that has the offset of its event.
+pub const OFFSET_HEADER: &str = "quipu-dlq-offset";
+
 /// Expands a template into the name of the dead-letter topic for `source`. `{topic}` is the name of
 /// the source topic, `{1}` is the first dot-separated part of that name, and `{2}` is the second
 /// part.
@@ -218,6 +225,13 @@ impl Settled {
             settled_count += range_end.min(end).saturating_sub(range_start.max(start));
         }
         end.saturating_sub(start).saturating_sub(settled_count)
+    }
+
+    /// Like [`Self::count_open`], for a partition with these gaps.
+    #[must_use]
+    pub fn count_open_outside(&self, gaps: &crate::OffsetGaps, log_start: u64, end: u64) -> u64 {
+        let open_in_gaps = gaps.within(log_start..end).map(|it| self.count_open(it.start, it.end));
+        self.count_open(log_start, end).saturating_sub(open_in_gaps.sum())
     }
 
     fn settle_range(&mut self, mut first: u64, mut end: u64) {

@@ -142,7 +142,8 @@ async fn walk(removal: Removal) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_late_dead_letter_is_erased_only_within_the_reach_of_the_erasure() -> Result<()> {
+async fn a_late_dead_letter_or_redrive_is_erased_only_within_the_reach_of_the_erasure() -> Result<()>
+{
     let bench = Bench::start(1, &SETTINGS).await?;
     bench.run("topic create jobs --partitions 1").await?;
     bench.client.publish(NewRecord::new("jobs", MARKER).key(MARKER)).await?;
@@ -157,6 +158,36 @@ async fn a_late_dead_letter_is_erased_only_within_the_reach_of_the_erasure() -> 
         let letters = bench.events(topic).await?;
         ensure!(letters.len() == expected, "{topic}: {letters:?}");
     }
+
+    for (topic, expected) in [("jobs", 1), ("other", 4)] {
+        for origin in ["jobs/0@0", "jobs/0@1"] {
+            let event = NewRecord::new(topic, MARKER).key(MARKER);
+            bench.client.publish(event.header("quipu-redrive-origin", origin)).await?;
+        }
+        let events = bench.events(topic).await?;
+        ensure!(events.len() == expected, "{topic}: {events:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_erasure_reaches_the_backups_of_a_former_cluster() -> Result<()> {
+    let old = Bench::start(1, &[]).await?;
+    let backups = tempfile::tempdir()?;
+    let location = format!("{} --unencrypted", backups.path().display());
+    for key in [MARKER, "Ford"] {
+        old.run(&format!("pub jobs x --key {key} --create")).await?;
+    }
+    old.run(&format!("backup create {location}")).await?;
+    let former = old.client.cluster_id().context("the cluster's id")?;
+    let new = Bench::start(1, &[]).await?;
+    new.run(&format!("backup restore {location} --yes")).await?;
+
+    let start = format!("erase start --key {MARKER} --topic jobs --yes");
+    new.run(&format!("{start} --backup {location} --former-cluster {former}")).await?;
+
+    let exported = new.run(&format!("export jobs --backup {location}")).await?;
+    ensure!(exported.contains("Ford") && !exported.contains(MARKER), "{exported}");
     Ok(())
 }
 

@@ -7,11 +7,12 @@ use std::sync::{Arc, OnceLock};
 
 use metrics::Gauge;
 use parking_lot::{Mutex, MutexGuard};
-use quipu_types::PartitionId;
+use quipu_types::{OffsetGaps, PartitionId};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::lease::Lease;
+use super::letters::Letters;
 use super::tracker::Tracker;
 use crate::error::AckError;
 use crate::metrics::Consuming;
@@ -105,6 +106,7 @@ struct Owned {
     /// The callers that wait for a commit, by the offset of their message.
     waiters: BTreeMap<u64, Vec<Waiter>>,
     high_watermark: Option<u64>,
+    gaps: OffsetGaps,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +162,7 @@ impl Table {
             notes: Notes::default(),
             waiters: BTreeMap::new(),
             high_watermark: None,
+            gaps: OffsetGaps::NONE,
         };
         state.owned.insert(id, owned);
         NewlyAssigned { id, topic, loss_reason }
@@ -172,6 +175,7 @@ impl Table {
         start: u64,
         committed: Option<u64>,
         crashes: Crashes,
+        letters: Letters,
     ) {
         let mut state = self.lock();
         #[cfg(feature = "sim")]
@@ -187,6 +191,7 @@ impl Table {
         owned.committed = committed;
         owned.notes = Notes::starting(crashes, self.is_worker);
         owned.tracker = Tracker::new(start);
+        owned.tracker.letters = letters;
         self.resume_reading(partition.id, &mut state);
     }
 
@@ -302,6 +307,18 @@ impl Table {
         }
     }
 
+    /// Reads or changes the dead letters of a partition, unless it is no longer this member's.
+    pub(super) fn with_letters<T>(
+        &self,
+        id: PartitionId,
+        loss_reason: &LossReason,
+        access: impl FnOnce(&mut Letters) -> T,
+    ) -> Option<T> {
+        let mut state = self.lock();
+        let owned = state.still_owned(id, loss_reason).ok()?;
+        Some(access(&mut owned.tracker.letters))
+    }
+
     /// Number of unacknowledged messages that the application holds.
     pub(super) fn held_messages(&self) -> usize {
         self.lock().owned.values().map(|owned| owned.tracker.held_messages()).sum()
@@ -340,10 +357,17 @@ impl Table {
             .collect()
     }
 
-    /// Records the current high watermark of a partition.
-    pub(super) fn set_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64) {
+    /// Records the current high watermark and the offset gaps of a partition.
+    pub(super) fn set_high_watermark(
+        &self,
+        id: PartitionId,
+        generation: u64,
+        high_watermark: u64,
+        gaps: OffsetGaps,
+    ) {
         if let Some(owned) = self.lock().in_generation(id, generation) {
             owned.high_watermark = Some(high_watermark);
+            owned.gaps = gaps;
         }
     }
 
@@ -353,7 +377,7 @@ impl Table {
         let mut by_topic: BTreeMap<Arc<str>, (f64, Gauge)> = BTreeMap::new();
         for owned in state.owned.values() {
             let Some(end) = owned.high_watermark else { continue };
-            let lag = u32::try_from(end.saturating_sub(owned.tracker.position()));
+            let lag = u32::try_from(owned.gaps.count(owned.tracker.position()..end));
             let entry = by_topic.entry(Arc::clone(&owned.topic));
             let (sum, _) = entry.or_insert_with(|| (0.0, owned.metrics.lag.clone()));
             *sum += f64::from(lag.unwrap_or(u32::MAX));
