@@ -24,7 +24,7 @@ PAGES = SECTIONS | {
     "partitions": "/topics/permits/partitions",
     "settings": "/topics/permits/settings",
     "group": "/groups/ledger-export",
-    "queue": "/queues/inspections?topic=permits",
+    "queue": "/queues/inspections?topic=permits&range=24h",
     "store": "/stores/patients",
     "stream": "/stores/patients/stream?key=7f3a",
     "flow": "/flows/patient-admission",

@@ -5,6 +5,7 @@ mod bad_input;
 mod changes;
 pub(crate) mod curl;
 mod flows;
+mod history;
 mod logins;
 mod pages;
 mod queues;

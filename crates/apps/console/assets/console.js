@@ -302,12 +302,14 @@ function clock(date) {
   return new Date(date - shift).toISOString().slice(0, -1).replace("T", " ");
 }
 
-// A time of today needs no date, except in the panel.
+// A time of today needs no date, except in the panel. A chart's axis has no room for one.
 function showTimes(root) {
   const today = clock(new Date()).slice(0, 11);
   for (const time of all("time", root).filter((it) => !isNaN(new Date(it.dateTime)))) {
-    const text = clock(new Date(time.dateTime)).slice(0, time.closest("td, dl") ? 23 : 19);
-    time.textContent = time.classList.toggle("dated", !text.startsWith(today) || !!time.closest("dl")) ? text : text.slice(11);
+    const length = time.matches(".clock") ? 16 : time.closest("td, dl") ? 23 : 19;
+    const text = clock(new Date(time.dateTime)).slice(0, length);
+    const needsDate = !time.matches(".axis .clock") && (!text.startsWith(today) || !!time.closest("dl"));
+    time.textContent = time.classList.toggle("dated", needsDate) ? text : text.slice(11);
   }
   one("#zone span").textContent = localStorage.quipuZone ? "Local time" : "UTC";
   return root;

@@ -1,7 +1,10 @@
 //! Charts as SVG. They start at zero, leave a gap for an unknown value, and show values on hover.
 
 use maud::{Markup, html};
-use quipu_insight::summary::{POINTS, STEP};
+use quipu_client::TimestampMs;
+use quipu_insight::document;
+use quipu_insight::history::Chart;
+use quipu_insight::summary::POINTS;
 
 use crate::shown;
 
@@ -9,6 +12,8 @@ use crate::shown;
 const HEIGHT: f64 = 100.0;
 /// Minimum number of points of a history that are drawn, even if their values are unknown.
 const POINTS_MIN: usize = 4;
+/// The number of clock times below a chart. More would not fit a phone.
+const TICKS: usize = 3;
 
 /// The history of a figure and its current value, in the space of a word. The scale reaches at least
 /// `floor`, so that noise does not look like a peak.
@@ -21,53 +26,89 @@ pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Ma
     }
 }
 
-/// Draws the history of a figure as [`trend`] does, but with axes. `unit` formats a value.
-pub(crate) fn chart(
-    title: &str,
-    history: &[Option<f64>],
-    now: Option<f64>,
-    unit: fn(f64) -> String,
-) -> Markup {
-    let values = values(history, now);
-    let ago = |index: usize| match (values.len() - 1 - index) as u64 * STEP.as_secs() {
-        0 => "now".to_owned(),
-        seconds => format!("{} ago", shown::age(seconds * 1_000)),
-    };
+/// One figure in a chart.
+pub(crate) struct Line<'a> {
+    pub(crate) label: &'a str,
+    pub(crate) history: &'a [Option<f64>],
+    pub(crate) now: Option<f64>,
+}
+
+impl<'a> Line<'a> {
+    /// A line whose current value is its newest point.
+    pub(crate) fn new(label: &'a str, history: &'a [Option<f64>]) -> Self {
+        Self { label, history, now: history.last().copied().flatten() }
+    }
+
+    fn values(&self) -> Vec<Option<f64>> {
+        self.history.iter().copied().chain([self.now]).collect()
+    }
+}
+
+/// Draws one or two lines of `series` on one scale, above clock times. `unit` formats a value.
+pub(crate) fn chart(series: &Chart, lines: &[Line<'_>], unit: fn(f64) -> String) -> Markup {
+    let values = Vec::from_iter(lines.iter().map(Line::values));
+    let top = scale_max(&values.concat());
+    let points = lines[0].history.len();
+    let time_ms = |index: usize| series.end_ms - (points - index) as i64 * series.step_ms;
+    let title = Vec::from_iter(lines.iter().map(|it| it.label)).join(", ");
+    let has_gap = lines.iter().any(|it| it.history.contains(&None));
+    let tip_width = points.div_ceil(POINTS).max(1);
 
     html! {
         figure.chart {
             figcaption {
-                span.label { (title) }
-                span.value { (shown::or_unknown(now.map(unit))) }
+                @for (index, it) in lines.iter().enumerate() {
+                    span.legend.second[index > 0] {
+                        span.label { (it.label) }
+                        span.value { (shown::or_unknown(it.now.map(unit))) }
+                    }
+                }
             }
             div.axis {
-                span { (unit(scale_max(&values))) }
+                span { (unit(top)) }
+                @if has_gap {
+                    span { "no line: not measured" }
+                }
             }
             svg
-                viewBox=(view_box(&values))
+                viewBox=(view_box(&values[0]))
                 preserveAspectRatio="none"
                 role="img"
                 aria-label=(title)
             {
-                (line(&values, scale_max(&values)))
-                @for (index, value) in values.iter().enumerate() {
-                    @let shown_value = value.map_or_else(|| "unknown".to_owned(), unit);
+                @for (index, it) in values.iter().enumerate() {
+                    g.second[index > 0] { (line(it, top)) }
+                }
+                @for index in (0..points).step_by(tip_width) {
                     rect.hover
-                        x=(index as f64 - 0.5)
-                        width="1"
+                        x=(index)
+                        width=(tip_width)
                         height=(HEIGHT)
-                        data-tip={ (shown_value) ", " (ago(index)) } {}
+                        data-time=(document::time(TimestampMs::new(time_ms(index))))
+                        data-tip=(tip(lines, index, unit)) {}
                 }
             }
             div.axis {
-                span { (ago(0)) }
+                @for tick in 0..TICKS {
+                    (shown::clock(time_ms(tick * points / TICKS)))
+                }
                 span { "now" }
             }
         }
     }
 }
 
-/// The values to draw: `history`, followed by `now`. Leading unknown points are dropped, so that
+/// The values of one point. The script appends its time.
+fn tip(lines: &[Line<'_>], index: usize, unit: fn(f64) -> String) -> String {
+    let mut text = String::new();
+    for line in lines {
+        let value = line.history.get(index).copied().flatten().map(unit);
+        text += &format!("{} {}, ", line.label, value.as_deref().unwrap_or("unknown"));
+    }
+    text
+}
+
+/// The values of a trend: `history`, followed by `now`. Leading unknown points are dropped, so that
 /// the line fills the chart even on a node that has just started.
 fn values(history: &[Option<f64>], now: Option<f64>) -> Vec<Option<f64>> {
     let unknown_count =

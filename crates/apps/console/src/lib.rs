@@ -10,6 +10,7 @@ mod assets;
 mod badge;
 mod changes;
 mod chart;
+mod history;
 mod layout;
 mod letters;
 mod login;

@@ -306,7 +306,7 @@ pub(crate) fn name_predicate(viewer: &Viewer) -> impl Fn(&str) -> bool {
 /// Keeps the items of the requested page, and returns the links to its neighbours.
 pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
     let total = items.len();
-    let url = viewer.url(&["q", "sort", "topic", "state", "from"]);
+    let url = viewer.url(&["q", "sort", "topic", "range", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
 

@@ -58,6 +58,12 @@ pub(crate) fn time(at: TimestampMs) -> Markup {
     html! { time datetime=(text) { (text) } }
 }
 
+/// Renders a time as [`time`] does, but to the minute: `17:50`.
+pub(crate) fn clock(at_ms: i64) -> Markup {
+    let text = document::time(TimestampMs::new(at_ms));
+    html! { time.clock datetime=(text) { (text.get(11..16).unwrap_or_default()) " UTC" } }
+}
+
 /// The placeholder for a figure that is not known, which must never be shown as 0.
 pub(crate) fn unknown() -> Markup {
     html! { span.muted data-tip="No node has reported this figure" { "unknown" } }

@@ -92,6 +92,11 @@ impl Url {
         Self(url)
     }
 
+    /// Points to the element with this id. Nothing can be added afterwards.
+    pub(crate) fn at(&self, id: &str) -> Self {
+        Self(format!("{self}#{id}"))
+    }
+
     /// Adds the named parameters of a request.
     pub(crate) fn keep(self, query: &Query, names: &[&str]) -> Self {
         names.iter().fold(self, |url, name| url.with_all(name, query.values(name)))

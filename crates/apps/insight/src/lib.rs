@@ -10,6 +10,7 @@ pub mod extent;
 pub mod filter;
 pub mod flows;
 pub mod groups;
+pub mod history;
 pub mod json;
 pub mod queues;
 pub mod racks;

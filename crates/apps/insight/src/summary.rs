@@ -4,9 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quipu_client::summary::{GroupLoad, SummaryRequest, SummaryResponse, TopicLoad};
+use quipu_client::summary::{ChartRequest, GroupLoad, SummaryRequest, SummaryResponse, TopicLoad};
 use quipu_client::{Client, Result};
 use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_POINTS, SUMMARY_STEP_MS};
+
+use crate::history::{Chart, Series, Since, Troubles, fill};
 
 /// The time between two points of a series.
 pub const STEP: Duration = Duration::from_millis(SUMMARY_STEP_MS.unsigned_abs());
@@ -16,10 +18,6 @@ pub const POINTS: usize = SUMMARY_POINTS;
 pub const NAMED_MAX: usize = SUMMARY_NAMES_MAX;
 /// How long a node may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// [`POINTS`] values, oldest first, in which `None` is an unknown value. The list is empty if the
-/// series was not requested.
-pub type Series = Vec<Option<f64>>;
 
 /// The topics and groups that a client may see.
 #[derive(Clone, Debug, Default)]
@@ -34,13 +32,16 @@ pub struct Summary {
     pub has_all_groups: bool,
     /// The end of the last step of every series, in milliseconds since 1970.
     pub series_end_ms: i64,
+    /// Empty unless the summary is from [`Self::charted`].
+    pub chart: Chart,
+    pub since: Troubles,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct TopicFigures {
     pub partitions: u32,
     /// Whether one leader reported each partition. If not, `records` and `bytes` cover only the
-    /// reported partitions, and there are no rates.
+    /// reported partitions, and there is no current rate.
     pub is_complete: bool,
     /// An upper bound for a compacted topic.
     pub records: u64,
@@ -66,6 +67,7 @@ pub struct GroupFigures {
     pub is_above_end: bool,
     pub topics: BTreeMap<String, Lag>,
     pub lags: Series,
+    pub behind_since: Option<Since>,
 }
 
 /// The unread records of a group in one topic, and the age of the oldest.
@@ -80,12 +82,10 @@ pub struct Lag {
 pub struct Traffic {
     pub bytes_in: Option<f64>,
     pub bytes_out: Option<f64>,
-    pub ins: Series,
-    pub outs: Series,
 }
 
 impl Summary {
-    /// Every topic and group. Only the traffic has series.
+    /// Every topic and group, without series.
     ///
     /// # Errors
     /// If no node responds, or one rejects the request.
@@ -101,7 +101,21 @@ impl Summary {
     pub async fn named(client: &Client, topics: &[String], groups: &[String]) -> Result<Self> {
         let topics = topics.to_vec();
         let groups = groups.to_vec();
-        Self::query(client, SummaryRequest { all: false, topics, groups }).await
+        Self::query(client, SummaryRequest { all: false, topics, groups, chart: None }).await
+    }
+
+    /// One chart, and no topics or groups.
+    ///
+    /// # Errors
+    /// As [`Self::all`], or if the chart is longer than a day.
+    pub async fn charted(client: &Client, chart: ChartRequest) -> Result<Self> {
+        Self::query(client, SummaryRequest { chart: Some(chart), ..<_>::default() }).await
+    }
+
+    /// Only [`Self::since`]. It is empty if no node responds.
+    pub async fn troubles(client: &Client) -> Troubles {
+        let summary = Box::pin(Self::query(client, SummaryRequest::default())).await;
+        summary.map(|it| it.since).unwrap_or_default()
     }
 
     /// Whether every partition, every group and every lag was reported.
@@ -118,9 +132,11 @@ impl Summary {
 
     fn merge(responses: Vec<SummaryResponse>) -> Self {
         let slices: BTreeSet<_> = responses.iter().flat_map(|it| &it.reported_slices).collect();
+        let charts = Vec::from_iter(responses.iter().filter_map(|it| it.chart.as_ref()));
         let mut summary = Self {
             has_all_groups: responses.iter().all(|it| it.slices as usize <= slices.len()),
             series_end_ms: responses.iter().map(|it| it.series_end_ms).min().unwrap_or(0),
+            chart: Chart::merge(&charts),
             ..Self::default()
         };
 
@@ -128,6 +144,9 @@ impl Summary {
         for response in responses {
             let ahead_ms = response.series_end_ms.saturating_sub(summary.series_end_ms);
             let steps_ahead = usize::try_from(ahead_ms / SUMMARY_STEP_MS).unwrap_or(POINTS);
+            for trouble in response.troubles {
+                summary.since.include(trouble);
+            }
             for load in response.topics {
                 topics.push(TopicPart { load, steps_ahead });
             }
@@ -136,13 +155,15 @@ impl Summary {
                 summary.groups.insert(name, figures);
             }
             if let Some((bytes_in, bytes_out)) = response.bytes_in.zip(response.bytes_out) {
-                let zero = Traffic { bytes_in: Some(0.0), bytes_out: Some(0.0), ..<_>::default() };
+                let zero = Traffic { bytes_in: Some(0.0), bytes_out: Some(0.0) };
                 let traffic = summary.traffic.get_or_insert(zero);
                 add(&mut traffic.bytes_in, bytes_in.current);
                 add(&mut traffic.bytes_out, bytes_out.current);
-                add_series(&mut traffic.ins, &bytes_in.series, steps_ahead);
-                add_series(&mut traffic.outs, &bytes_out.series, steps_ahead);
             }
+        }
+
+        for (name, group) in &mut summary.groups {
+            group.behind_since = summary.since.groups.get(name).copied();
         }
 
         // Each node's list is sorted, so this only merges them.
@@ -173,21 +194,20 @@ fn sum_topic(parts: &[TopicPart]) -> TopicFigures {
         sum.dead_letters = sum.dead_letters.or(load.dead_letters);
         if let Some(rate) = &load.rate {
             add(&mut sum.rate, rate.current);
-            add_series(&mut sum.rates, &rate.series, *steps_ahead);
+            fill(&mut sum.rates, &rate.series, *steps_ahead);
         }
     }
 
     sum.is_complete = led_partitions == sum.partitions;
     if !sum.is_complete {
         sum.rate = None;
-        sum.rates.fill(None);
     }
     sum
 }
 
 fn sum_group(group: GroupLoad, steps_ahead: usize) -> (String, GroupFigures) {
     let mut sum = GroupFigures { members: group.members, is_complete: true, ..<_>::default() };
-    add_series(&mut sum.lags, &group.lag_series, steps_ahead);
+    fill(&mut sum.lags, &group.lag_series, steps_ahead);
     for topic in group.topics {
         sum.is_above_end |= topic.is_above_end;
         let Some(records) = topic.records else {
@@ -207,16 +227,6 @@ fn add(sum: &mut Option<f64>, part: Option<f32>) {
         (Some(sum), Some(part)) if part.is_finite() => Some(sum + f64::from(part)),
         _ => None,
     };
-}
-
-/// Adds the series of a node, which ends `steps_ahead` steps later than the sum.
-fn add_series(sum: &mut Series, part: &[f32], steps_ahead: usize) {
-    if !part.is_empty() {
-        sum.resize(POINTS, Some(0.0));
-    }
-    for (index, sum) in sum.iter_mut().enumerate() {
-        add(sum, index.checked_sub(steps_ahead).and_then(|index| part.get(index)).copied());
-    }
 }
 
 #[cfg(test)]
@@ -241,10 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn series_are_aligned_before_they_are_added_and_a_gap_stays_a_gap() {
-        let summary = Summary::merge(vec![node(0, 7, [1., 2., 3.]), node(1, 8, [20., 30., 40.])]);
+    fn series_are_aligned_and_fill_the_gaps_of_each_other() {
+        let summary =
+            Summary::merge(vec![node(0, 7, [f32::NAN, f32::NAN, 3.]), node(1, 8, [2., 3., 4.])]);
         let fees = &summary.topics["fees"];
-        assert_eq!(fees.rates[POINTS - 3..], [None, Some(22.0), Some(33.0)]);
+        assert_eq!(fees.rates[POINTS - 3..], [None, Some(2.0), Some(3.0)]);
         assert_eq!((fees.rate, summary.series_end_ms), (Some(4.0), 7 * SUMMARY_STEP_MS));
         assert!(fees.is_complete && summary.has_all_groups);
     }
@@ -260,12 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn too_few_or_too_many_leaders_give_no_rate() {
+    fn too_few_or_too_many_leaders_give_no_current_rate() {
         for leaders in [1, 3] {
             let summary = Summary::merge(vec![node(0, 7, [1.0; 3]); leaders]);
             let fees = &summary.topics["fees"];
             assert!(!fees.is_complete && !summary.has_all_groups);
-            assert_eq!((fees.rate, &fees.rates[..]), (None, &[None; POINTS][..]));
+            assert_eq!((fees.rate, fees.rates[POINTS - 1]), (None, Some(1.0)));
         }
     }
 }

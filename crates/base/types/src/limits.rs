@@ -109,6 +109,10 @@ pub const SUMMARY_NAMES_MAX: usize = 100;
 pub const SUMMARY_POINTS: usize = 60;
 /// Time between two consecutive values in a series of `Summary`, in milliseconds.
 pub const SUMMARY_STEP_MS: i64 = 15_000;
+/// For how many minutes nodes keep one value per minute.
+pub const HISTORY_MINUTES: usize = 1_440;
+/// A group or a queue is behind if a record has waited this long for it, in milliseconds.
+pub const BEHIND_AFTER_MS: u64 = 15_000;
 
 /// Maximum length of a group name, the same as for topic names in other systems.
 pub const GROUP_NAME_BYTES_MAX: usize = 255;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_group_state::GroupName;
-use quipu_node::history::History;
-use quipu_types::{ShardId, Term, TopicId};
+use quipu_types::{ShardId, Term, TimestampMs, TopicId};
 
 /// The groups of one shard, including the one that records settled dead letters.
 pub type MeasuredGroups = BTreeMap<GroupName, MeasuredGroup>;
 
 #[derive(Debug)]
 pub struct MeasuredGroup {
+    /// When its positions were read.
+    pub at: TimestampMs,
     pub members: usize,
     pub topics: BTreeMap<TopicId, MeasuredLag>,
 }
@@ -26,8 +27,10 @@ pub struct MeasuredLag {
     pub age_ms: u64,
     /// Whether a position is above the end of its partition, at a replica that may be behind.
     pub is_above_end: bool,
-    /// Earlier values of `records`.
-    pub history: History,
+    /// The number of partitions in which the group has a position.
+    pub positions: usize,
+    /// The sum of those positions.
+    pub committed: u64,
 }
 
 #[derive(Default)]

@@ -8,7 +8,6 @@ use metrics::{Counter, Gauge, counter, gauge};
 use quipu_group_state::{Group, GroupName};
 use quipu_metadata::TopicRecord;
 use quipu_node::Known;
-use quipu_node::history::step_at;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::dead_letters::{self, Settled};
@@ -84,15 +83,17 @@ impl Overdue {
 }
 
 impl Coordinator {
-    /// The groups of those shards that have been measured in their current term. The call makes
-    /// measurements more frequent for a while.
+    /// Makes measurements more frequent for a while.
+    pub fn measure_often(&self) {
+        self.measurements.lock().watched_until = self.node.clock.monotonic() + WATCHED_FOR;
+    }
+
+    /// The groups of those shards that have been measured in their current term.
     pub fn measured<'a>(
         &self,
         shards: impl Iterator<Item = &'a Shard>,
     ) -> BTreeMap<ShardId, Arc<MeasuredGroups>> {
-        let mut measurements = self.measurements.lock();
-        measurements.watched_until = self.node.clock.monotonic() + WATCHED_FOR;
-
+        let measurements = self.measurements.lock();
         let mut current = BTreeMap::new();
         for shard in shards {
             if let Some((term, groups)) = measurements.shards.get(&shard.id())
@@ -215,10 +216,9 @@ impl Meter {
     async fn measure(&mut self) {
         let shard = self.shard.id();
         let term = Leadership::of(&self.shard).term;
-        let before = self.coordinator.measurements.lock().shards.get(&shard).cloned();
 
         let mut measured = MeasuredGroups::new();
-        let step = step_at(self.coordinator.node.cluster_time());
+        let sampled_at = self.coordinator.node.cluster_time();
 
         let samples = self.samples();
         self.groups.retain(|name, _| samples.contains_key(name));
@@ -235,8 +235,7 @@ impl Meter {
             let mut partition_lags = reader_lags(node, &known, request, deadline).await;
 
             let now = node.cluster_time();
-            let before = before.as_ref().and_then(|(_, groups)| groups.get(&name));
-            let group = sample.measured(&topics, &partition_lags, before, now, step);
+            let group = sample.measured(&topics, &partition_lags, sampled_at, now);
             measured.insert(name.clone(), group);
 
             // The metrics cover only the partitions with an owner or a position.
@@ -314,15 +313,13 @@ impl Sample {
             .collect()
     }
 
-    /// The group's member count and its lag in each of `topics`. Each lag is added to the history
-    /// from `before`, which is the group's previous measurement.
+    /// The group's member count and its lag in each of `topics`.
     fn measured(
         &self,
         topics: &[&Arc<TopicRecord>],
         partition_lags: &BTreeMap<PartitionId, ReaderLag>,
-        before: Option<&MeasuredGroup>,
+        at: TimestampMs,
         now: TimestampMs,
-        step: u32,
     ) -> MeasuredGroup {
         let mut lags = by_topic(self, partition_lags, now);
         let mut topic_lags = BTreeMap::new();
@@ -335,15 +332,17 @@ impl Sample {
                 position.zip(end).is_some_and(|(position, end)| position.get() > end.get())
             });
             let records = is_complete.then_some(lag.messages);
-            let before = before.and_then(|group| group.topics.get(&topic.id));
-            let mut history = before.map(|lag| lag.history.clone()).unwrap_or_default();
-            history.record(step, records.map_or(f32::NAN, |records| records as f32));
-            topic_lags.insert(
-                topic.id,
-                MeasuredLag { records, age_ms: lag.age_ms, is_above_end, history },
-            );
+            let positions = topic.placed().filter_map(|(id, _)| *self.positions.get(&id)?).count();
+            let measured = MeasuredLag {
+                records,
+                age_ms: lag.age_ms,
+                is_above_end,
+                positions,
+                committed: lag.committed,
+            };
+            topic_lags.insert(topic.id, measured);
         }
-        MeasuredGroup { members: self.members, topics: topic_lags }
+        MeasuredGroup { at, members: self.members, topics: topic_lags }
     }
 
     /// Number of records of a partition that remain to be read or settled.

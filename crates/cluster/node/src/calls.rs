@@ -50,6 +50,9 @@ pub const STOP_REPORT: u32 = 0x0130;
 /// Requests what a node has applied as a leader, and which shards it offers to readers as a follower.
 pub const SYNC_REPORT: u32 = 0x0138;
 
+/// Requests the counters and lags of the partitions, groups and queues that a node leads.
+pub const HISTORY_REPORT: u32 = 0x0139;
+
 /// Requests that a leader pause some shards for a backup point, and take their views.
 pub const BACKUP_HOLD: u32 = 0x0140;
 

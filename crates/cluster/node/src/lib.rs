@@ -21,7 +21,6 @@ pub mod error;
 mod fetch_error;
 mod first_record;
 mod freshness;
-pub mod history;
 pub mod long_poll;
 pub mod metrics;
 pub mod name_rule;

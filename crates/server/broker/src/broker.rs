@@ -24,6 +24,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::advertised::Advertised;
 use crate::fetch::FetchMemory;
+use crate::history::History;
 use crate::meters::Meters;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub(crate) accounts: Accounts,
     pub(crate) stand_ins: StandIns,
     pub(crate) meters: Mutex<Meters>,
+    pub(crate) history: History,
     /// Notified when this node becomes isolated.
     pub(crate) isolated: Notify,
     /// When the broker's counters started, in milliseconds since 1970.

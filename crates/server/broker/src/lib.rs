@@ -8,7 +8,7 @@
 //! belongs in such a crate.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation` and `rates`.
+//! - Tasks: `stand-ins`, `isolation`, `rates` and `history`.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -33,6 +33,7 @@ mod error_tests;
 pub mod fetch;
 mod gate;
 pub mod health;
+pub mod history;
 mod isolation;
 mod kafka_addresses;
 pub mod levels;

@@ -22,6 +22,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::advertised::Advertised;
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
+use crate::history::{History, collect};
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
 use crate::stand_ins::{self, StandIns};
@@ -87,6 +88,7 @@ impl Broker {
             stand_ins: StandIns::default(),
             meters: Mutex::default(),
             key_checks: Mutex::default(),
+            history: History::default(),
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
@@ -104,6 +106,8 @@ impl Broker {
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         crate::health::serve_peers(&broker);
+        collect::serve_peers(&broker);
+        broker.node.tasks.spawn("history", OnExit::StopNode, collect::run(broker.clone()));
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
         broker.node.tasks.spawn("rates", OnExit::StopNode, crate::summary::run(broker.clone()));
         broker.node.tasks.spawn(

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use quipu_groups::MeasuredGroup;
 use quipu_metadata::{Image, TopicRecord};
-use quipu_node::history::{RateMeter, step_at};
 use quipu_shard::Shard;
-use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_POINTS, SUMMARY_STEP_MS};
+use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_STEP_MS};
 use quipu_types::{ShardId, TopicName, dead_letters};
 
 use crate::Broker;
-use crate::meters::{TopicMeter, TrafficMeters};
+use crate::history::{Chart, Charted, Since, Trouble, Window, step_at};
+use crate::meters::{RateMeter, TopicMeter, TrafficMeters};
 use crate::topics::YieldBudget;
 
-/// Interval between background readings of the counters. They give every time step of a rate's
-/// history a value, even if no client requests a summary.
+/// Interval between background readings of the counters. They give the first summary that a client
+/// requests a current rate.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The topics and groups that a summary covers. Those that are named also get the history of their
@@ -28,6 +28,8 @@ pub struct Selection {
     pub is_all: bool,
     pub topics: BTreeSet<String>,
     pub groups: BTreeSet<String>,
+    /// The subject of a chart, and its length in minutes.
+    pub chart: Option<(Charted, usize)>,
 }
 
 /// One node's part of the cluster's statistics. `SummaryResponse` in `proto/admin.proto` describes
@@ -42,6 +44,8 @@ pub struct Summary {
     pub slices: usize,
     pub reported_slices: Vec<u32>,
     pub series_end_ms: i64,
+    pub chart: Option<Chart>,
+    pub troubles: BTreeMap<Trouble, Since>,
 }
 
 #[derive(Debug)]
@@ -83,7 +87,7 @@ enum Series {
     Omitted,
 }
 
-/// Keeps the series of rates up to date, until cancelled.
+/// Keeps the current rates up to date, until cancelled.
 pub(crate) async fn run(broker: Broker) {
     loop {
         Sampler::new(&broker).sample_all().await;
@@ -92,6 +96,18 @@ pub(crate) async fn run(broker: Broker) {
 }
 
 impl Broker {
+    /// The shards that this node leads, except those without a majority. They may have a new leader,
+    /// which reports them too.
+    pub(crate) fn reported_shards(&self) -> BTreeMap<ShardId, Shard> {
+        let node = &self.node;
+        node.shards
+            .all()
+            .into_iter()
+            .filter(|shard| shard.is_ready_leader() && node.consensus.has_majority(shard.group()))
+            .map(|shard| (shard.id(), shard))
+            .collect()
+    }
+
     /// Returns the selected topics and groups that pass the filters, and this node's traffic.
     pub(crate) async fn summary(
         &self,
@@ -102,6 +118,7 @@ impl Broker {
         let sampler = Sampler::new(self);
         let mut budget = YieldBudget::default();
         let image = &sampler.image;
+        self.groups().measure_often();
         let measured = self.groups().measured(sampler.led_shards.values());
 
         let mut groups = Vec::new();
@@ -152,6 +169,13 @@ impl Broker {
             }
         }
 
+        let history = &self.inner.history;
+        let mut chart = None;
+        if let Some((charted, minutes)) = &selection.chart {
+            let window = Window::of_minutes(sampler.step, *minutes);
+            chart = Some(history.chart(charted, window, image, &sees_topic, &sees_group).await);
+        }
+
         let reported =
             (0..).zip(&image.coordinator_shards).filter(|(_, shard)| measured.contains_key(*shard));
         Summary {
@@ -161,6 +185,8 @@ impl Broker {
             slices: image.coordinator_shards.len(),
             reported_slices: reported.map(|(slice, _)| slice).collect(),
             series_end_ms: i64::from(sampler.step) * SUMMARY_STEP_MS,
+            chart,
+            troubles: history.troubles(image, &sees_topic, &sees_group),
         }
     }
 }
@@ -177,14 +203,7 @@ struct Sampler<'a> {
 impl<'a> Sampler<'a> {
     fn new(broker: &'a Broker) -> Self {
         let node = &broker.node;
-        // Omit the shards without a majority. They may have a new leader, which reports them too.
-        let led_shards = node
-            .shards
-            .all()
-            .into_iter()
-            .filter(|shard| shard.is_ready_leader() && node.consensus.has_majority(shard.group()))
-            .map(|shard| (shard.id(), shard))
-            .collect();
+        let led_shards = broker.reported_shards();
         let now = node.clock.monotonic();
         let step = step_at(node.cluster_time());
         Self { broker, image: node.image(), led_shards, now, step }
@@ -217,6 +236,13 @@ impl<'a> Sampler<'a> {
         }
         let led_partitions = led_indexes.len();
 
+        let series = match series {
+            Series::Included => {
+                self.broker.inner.history.rates(topic.id, Window::recent(self.step))
+            }
+            Series::Omitted => Vec::new(),
+        };
+
         let meters = &mut self.broker.inner.meters.lock().topics;
         // The rate is the growth of a sum over the partitions that this node leads. If that set has
         // changed, the sum jumps, so the meter starts over.
@@ -229,7 +255,8 @@ impl<'a> Sampler<'a> {
                 led_indexes,
                 written_records: RateMeter::new(self.now, written_records),
             });
-            rate = Some(self.observe(&mut meter.written_records, written_records, series));
+            rate =
+                Some(Rate { series, ..self.observe(&mut meter.written_records, written_records) });
         }
 
         let topic = Arc::clone(topic);
@@ -244,19 +271,15 @@ impl<'a> Sampler<'a> {
             bytes_in: RateMeter::new(self.now, bytes_in),
             bytes_out: RateMeter::new(self.now, bytes_out),
         });
-        let rate_in = self.observe(&mut traffic.bytes_in, bytes_in, Series::Included);
-        let rate_out = self.observe(&mut traffic.bytes_out, bytes_out, Series::Included);
+        let rate_in = self.observe(&mut traffic.bytes_in, bytes_in);
+        let rate_out = self.observe(&mut traffic.bytes_out, bytes_out);
         (rate_in, rate_out)
     }
 
     /// Adds a reading of a counter to its meter, and returns the rate.
-    fn observe(&self, meter: &mut RateMeter, total: u64, series: Series) -> Rate {
-        meter.observe(self.now, self.step, total);
-        let series = match series {
-            Series::Included => meter.history().series(self.step),
-            Series::Omitted => Vec::new(),
-        };
-        Rate { current: meter.current(), series }
+    fn observe(&self, meter: &mut RateMeter, total: u64) -> Rate {
+        meter.observe(self.now, total);
+        Rate { current: meter.current(), series: Vec::new() }
     }
 
     fn group_load(
@@ -266,10 +289,7 @@ impl<'a> Sampler<'a> {
         series: Series,
         sees_topic: impl Fn(&str) -> bool,
     ) -> GroupLoad {
-        let mut lag_series = match series {
-            Series::Included => vec![0.0; SUMMARY_POINTS],
-            Series::Omitted => Vec::new(),
-        };
+        let mut ids = Vec::new();
         let mut topics = Vec::new();
         for (id, lag) in &group.topics {
             let Some(topic) = self.image.topic_by_id(id) else { continue };
@@ -283,13 +303,15 @@ impl<'a> Sampler<'a> {
                 age_ms: lag.age_ms,
                 is_above_end: lag.is_above_end,
             });
-            if series == Series::Included {
-                let parts = lag.history.series(self.step);
-                for (sum, part) in lag_series.iter_mut().zip(parts) {
-                    *sum += part;
-                }
-            }
+            ids.push(*id);
         }
+
+        let lag_series = match series {
+            Series::Included => {
+                self.broker.inner.history.lags(name, &ids, Window::recent(self.step))
+            }
+            Series::Omitted => Vec::new(),
+        };
         GroupLoad { name: name.to_owned(), members: group.members, topics, lag_series }
     }
 }

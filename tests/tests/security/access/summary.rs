@@ -1,6 +1,7 @@
 //! `Cluster.Summary` on three nodes.
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::summary::ChartRequest;
 use quipu_client::{Client, NewRecord, NewTopic};
 use quipu_insight::summary::{NAMED_MAX, POINTS, Summary};
 use quipu_testkit::until;
@@ -131,5 +132,20 @@ async fn a_tenant_sees_nothing_foreign(site: &Site) -> Result<()> {
         ensure!(lag == Some(7.0) && it.topics[FEES].rates[POINTS - 1].is_some(), "{it:?}");
         Ok(())
     })
-    .await
+    .await?;
+
+    for (topic, reader, is_visible) in [
+        (FEES, "", true),
+        ("", "north.sms", true),
+        (FOREIGN, "", false),
+        ("", "south.sms", false),
+        ("", "", false),
+    ] {
+        let request = ChartRequest { topic: topic.into(), reader: reader.into(), minutes: 15 };
+        let Summary { chart, since, .. } = Summary::charted(&north, request).await?;
+        ensure!(chart.written.iter().any(Option::is_some) == is_visible, "{topic} {reader}");
+        ensure!(!chart.waiting.contains(&Some(17.0)), "it includes a foreign topic: {chart:?}");
+        ensure!(!since.groups.contains_key("south.sms"), "{since:?}");
+    }
+    Ok(())
 }

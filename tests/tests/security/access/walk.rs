@@ -73,9 +73,16 @@ fn of_records_and_groups(id: &Bytes) -> Vec<Probe> {
         guarded(&["join:billing"], requests::offsets(GROUP)),
         open(requests::offsets("quipu.dlq"), |it| it.offsets.is_empty()),
         open(v1::ListGroupsRequest {}, |it| it.groups.is_empty()),
-        open(v1::SummaryRequest { all: true, ..<_>::default() }, |it| {
-            it.topics.is_empty() && it.groups.is_empty() && it.bytes_in.is_none()
-        }),
+        open(
+            v1::SummaryRequest { all: true, chart: Some(<_>::default()), ..<_>::default() },
+            |it| {
+                it.chart.is_none()
+                    && it.troubles.iter().all(|trouble| trouble.node.is_some())
+                    && it.topics.is_empty()
+                    && it.groups.is_empty()
+                    && it.bytes_in.is_none()
+            },
+        ),
         guarded(&["join:billing"], requests::describe_group(GROUP)),
         guarded(&["reset:billing", "subscribe:fees"], delete),
         guarded(&["reset:billing", "subscribe:fees"], reset),

@@ -10,10 +10,11 @@ use quipu_insight::groups::{describe_with_all_partitions, explain_lag, name};
 use quipu_insight::summary::{GroupFigures, Summary};
 
 use super::{groups, transactions};
+use crate::history::{self, Subject};
 use crate::parts::{self, Tone, figure, row};
+use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Style, Viewer};
-use crate::{chart, shown};
 
 const MEMBERS_MAX: usize = 200;
 
@@ -41,7 +42,6 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     } else {
         None
     };
-    let (tone, state) = groups::state(&figures);
     let pager = parts::keep_page(viewer, &mut partitions)?;
 
     let mut reset_needs = vec![format!("reset:{name}")];
@@ -67,6 +67,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     ];
     let rows = partitions.iter().map(|partition| partition_cells(&group, partition));
 
+    let subject = Subject::Group { name, lag: groups::current(&figures) };
+    let charts = history::section(viewer, subject).await?;
+
     let body = html! {
         (parts::header(Some(("Groups", "/groups")), name, &command, buttons))
         (parts::incomplete_notice(&summary))
@@ -77,14 +80,12 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures))))
         }
         div.figures {
-            (figure("State", tone.status(state), shown::counted(figures.members, "member")))
+            (figure("State", groups::status(&figures), shown::counted(figures.members, "member")))
             (figure("Lag", lag, "unread records"))
             (figure("Oldest unread", oldest, "since it was published"))
             (figure("Catches up", groups::outlook(&figures), "at the pace of the last minute"))
         }
-        (chart::chart("Lag", &figures.lags, groups::current(&figures), |lag| {
-            shown::counted(shown::round(lag), "record")
-        }))
+        (charts)
         h2 {
             "Partitions"
             span.muted { "of the topics that you may see" }

@@ -10,7 +10,7 @@ use quipu_insight::summary::{GroupFigures, NAMED_MAX, STEP, Summary};
 
 use crate::parts::{self, Tone, row};
 use crate::viewer::{Reply, Viewer};
-use crate::{chart, shown};
+use crate::{chart, history, shown};
 
 /// The assumed time between two offset commits, which is Kafka's default. Even a steady lag varies
 /// by the records that arrive in this time, so [`pace`] ignores smaller changes.
@@ -148,7 +148,7 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
 
 pub(super) fn table_of(label: &str, groups: Vec<(&String, &GroupFigures)>) -> Markup {
     let rows = groups.into_iter().map(|(name, group)| {
-        let (tone, word) = state(group);
+        let tone = tone(group);
         let topics = html! {
             (shown::list(group.topics.keys().take(TOPICS_SHOWN).map(|it| shown::topic(it))))
             @if group.topics.len() > TOPICS_SHOWN { ", …" }
@@ -156,7 +156,7 @@ pub(super) fn table_of(label: &str, groups: Vec<(&String, &GroupFigures)>) -> Ma
         let lag = if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::unknown() };
         row![
             shown::group(name),
-            tone.status(word),
+            status(group),
             lag,
             chart::trend(&group.lags, current(group), TREND_FLOOR),
             outlook(group),
@@ -195,6 +195,13 @@ pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
     } else {
         (Tone::Warning, "Behind")
     }
+}
+
+/// The state, and since when the group has been behind.
+pub(super) fn status(group: &GroupFigures) -> Markup {
+    let (tone, word) = state(group);
+    let since = group.behind_since.filter(|_| tone == Tone::Warning);
+    html! { (tone.status(word)) (history::since(word, "behind", since)) }
 }
 
 pub(super) fn tone(group: &GroupFigures) -> Tone {

@@ -6,13 +6,15 @@ use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{ClusterDescription, DiskUsage, NodeDescription, NodeState, ShardDescription};
 use quipu_gateway::Result;
 use quipu_insight::doctor::outage;
+use quipu_insight::history::Troubles;
+use quipu_insight::summary::Summary;
 use quipu_insight::text;
 use quipu_types::{NodeId, ShardId};
 use tokio::time::timeout;
 
 use crate::parts::{self, Tone, figure, row};
 use crate::viewer::{Reply, Viewer};
-use crate::{chart, shown};
+use crate::{chart, history, shown};
 
 /// The number of problems that the page names.
 const PROBLEMS_MAX: usize = 10;
@@ -22,6 +24,7 @@ const LOW_SPACE_FACTOR: u64 = 2;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let cluster = viewer.admin.describe_cluster().await?;
+    let troubles = troubles(viewer, &cluster).await;
     let views = views(viewer, &cluster).await;
     let alive_count = cluster.nodes.iter().filter(|node| node.is_alive).count();
     let moving_count = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
@@ -68,6 +71,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let planned = format!("in progress, {} planned", cluster.planned_moves.len());
     let shard_columns = ["Shard|m", "State|l", "Leader|s", "Replicas", "Partitions|num s"];
 
+    let node_rows = cluster.nodes.iter().map(|it| node_cells(&cluster, it, &troubles));
     let body = html! {
         (parts::header(None, "Nodes", "quipu cluster info", ""))
         (problems(&cluster, &views))
@@ -81,7 +85,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (figure("Shards", cluster.shards.len(), "replicated by Raft"))
             (figure("Moves", moving_count, planned))
         }
-        (parts::table("Nodes", &columns, cluster.nodes.iter().map(|it| node_cells(&cluster, it))))
+        (parts::table("Nodes", &columns, node_rows))
         h2 { "Disks" }
         (disks(&cluster, &views))
         h2 {
@@ -199,14 +203,27 @@ fn state(cluster: &ClusterDescription, shard: &ShardDescription) -> (Tone, Strin
     (tone, format!("{alive_count} of {replica_count} replicas up"))
 }
 
-fn node_cells(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Markup> {
+/// Since when nodes have been down. The page does not wait long for it.
+async fn troubles(viewer: &Viewer, cluster: &ClusterDescription) -> Troubles {
+    if cluster.nodes.iter().all(|node| node.is_alive) {
+        return Troubles::default();
+    }
+    timeout(NODE_WAIT, Summary::troubles(viewer.client())).await.unwrap_or_default()
+}
+
+fn node_cells(
+    cluster: &ClusterDescription,
+    node: &NodeDescription,
+    troubles: &Troubles,
+) -> Vec<Markup> {
     // Do not count the metadata shard, so that the figures agree with `quipu node list`.
     let data_shards = || cluster.shards.iter().filter(|it| it.shard != ShardId::METADATA.get());
     let leads = data_shards().filter(|it| it.leader == Some(node.node_id)).count();
     let replicas = data_shards().filter(|it| it.replicas.contains(&node.node_id)).count();
 
     let state = if !node.is_alive {
-        Tone::Broken.status("Down")
+        let since = troubles.nodes.get(&node.node_id).copied();
+        html! { (Tone::Broken.status("Down")) (history::since("Down", "down", since)) }
     } else if node.state == NodeState::Active {
         Tone::Good.status("Up")
     } else {

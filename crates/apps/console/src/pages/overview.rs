@@ -8,13 +8,13 @@ use quipu_gateway::Result;
 use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::summary::Summary;
 use quipu_insight::text;
-use quipu_types::named;
 
 use super::groups::{self, Course};
+use crate::history::{self, Subject};
 use crate::parts::{self, Tone, figure};
+use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
-use crate::{chart, shown};
 
 /// The length of the lists.
 const ITEMS_MAX: usize = 5;
@@ -30,11 +30,6 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         html! {}
     };
 
-    let title_suffix = if summary.silent.is_empty() {
-        String::new()
-    } else {
-        format!(", without {}", named("node", &summary.silent))
-    };
     let body = html! {
         (parts::header(None, "Overview", "quipu doctor", ""))
         @if may_inspect {
@@ -64,19 +59,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             ))
         } @else {
             div.columns {
-                @if let Some(traffic) = &summary.traffic {
-                    (chart::chart(
-                        &format!("Traffic in{title_suffix}"),
-                        &traffic.ins,
-                        traffic.bytes_in,
-                        shown::byte_rate,
-                    ))
-                    (chart::chart(
-                        &format!("Traffic out{title_suffix}"),
-                        &traffic.outs,
-                        traffic.bytes_out,
-                        shown::byte_rate,
-                    ))
+                @if summary.traffic.is_some() {
+                    (history::section(viewer, Subject::Traffic).await?)
                 }
                 (dead_letters(&summary))
             }

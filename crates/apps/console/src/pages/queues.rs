@@ -4,8 +4,11 @@ use maud::{Markup, html};
 use quipu_client::ErrorCode;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::doctor::queues::findings;
+use quipu_insight::history::Troubles;
 use quipu_insight::queues::{self, Figures, State, Status};
+use quipu_insight::summary::Summary;
 
+use crate::history::{self, Subject};
 use crate::parts::{self, Tone, figure, row};
 use crate::shown;
 use crate::url::Url;
@@ -42,6 +45,7 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
     statuses.sort_by_key(|it| it.state.urgency());
     let count = statuses.len();
     let pager = parts::keep_page(viewer, &mut statuses)?;
+    let troubles = troubles(viewer, &statuses).await;
 
     let rows = statuses.iter().map(|queue| {
         let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
@@ -50,7 +54,7 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
         row![
             shown::queue(&queue.topic, &queue.queue),
             shown::topic(&queue.topic),
-            state(queue.state),
+            state_since(queue, &troubles),
             count(unsettled),
             count(locked),
             count(delayed),
@@ -119,6 +123,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (viewer.button("Reset", Style::Plain, &url("reset"), &reset_needs).await)
     };
 
+    let troubles = troubles(viewer, std::slice::from_ref(&queue)).await;
+    let unsettled = queue.unavailable.is_empty().then_some(total.unsettled as f64);
+    let charts = history::section(viewer, Subject::Queue { topic, name, unsettled }).await?;
+
     let mut partitions = Vec::from_iter(&queue.partitions);
     let pager = parts::keep_page(viewer, &mut partitions)?;
     let partitions = partitions.iter().map(|partition| {
@@ -147,7 +155,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }))
         }
         div.figures {
-            (figure("State", state(queue.state), html! { "on " (shown::topic(topic)) }))
+            (figure("State", state_since(&queue, &troubles), html! { "on " (shown::topic(topic)) }))
             (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
             (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
             (figure("Wait", known(oldest_wait(total)), "of the oldest ready record"))
@@ -160,6 +168,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             h2 { "Why records wait" }
             (parts::table("Reasons", &["State|m", "Records|num s", "Reason|lines"], reasons))
         }
+        (charts)
         h2 { "Partitions" }
         (parts::table("Partitions", &[&["Partition"][..], &COLUMNS].concat(), partitions))
         (pager)
@@ -216,6 +225,25 @@ fn oldest_age(figures: &Figures) -> String {
         0 => "–".to_owned(),
         age_ms => shown::age(age_ms),
     }
+}
+
+fn may_be_behind(queue: &Status) -> bool {
+    queue.state <= State::Behind
+}
+
+async fn troubles(viewer: &Viewer, queues: &[Status]) -> Troubles {
+    if queues.iter().any(may_be_behind) {
+        Summary::troubles(viewer.client()).await
+    } else {
+        Troubles::default()
+    }
+}
+
+/// The state, and since when the queue has been behind.
+fn state_since(queue: &Status, troubles: &Troubles) -> Markup {
+    let key = (queue.topic.clone(), queue.queue.clone());
+    let since = troubles.queues.get(&key).copied().filter(|_| may_be_behind(queue));
+    html! { (state(queue.state)) (history::since(queue.state.label(), "behind", since)) }
 }
 
 pub(super) fn state(state: State) -> Markup {

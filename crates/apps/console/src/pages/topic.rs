@@ -7,6 +7,7 @@ use quipu_gateway::Result;
 use quipu_insight::summary::Summary;
 use quipu_insight::text;
 
+use crate::history::{self, Subject};
 use crate::parts::{self, Tab, Tone, figure, row};
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
@@ -128,6 +129,7 @@ pub(crate) async fn queues(viewer: &Viewer) -> Result<Reply> {
 pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     let TopicPage { mut topic, head, .. } = TopicPage::load(viewer, "topic describe").await?;
     leaders::complete_topics(&viewer.admin, std::slice::from_mut(&mut topic)).await;
+    let charts = history::section(viewer, Subject::Topic { name: &topic.name }).await?;
     let largest_bytes = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
     let pager = parts::keep_page(viewer, &mut topic.partitions)?;
 
@@ -162,6 +164,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     ];
     let body = html! {
         (head)
+        (charts)
         (parts::table("Partitions", &columns, rows))
         (pager)
     };

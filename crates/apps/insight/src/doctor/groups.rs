@@ -12,7 +12,7 @@ use super::finding::{Finding, Place, Severity};
 const DESCRIBES_IN_FLIGHT: usize = 16;
 /// A group is not stuck while its oldest unread record is younger than this. Kafka clients commit
 /// only every 5 s by default.
-pub const STUCK_AFTER_MS: u64 = 15_000;
+pub const STUCK_AFTER_MS: u64 = quipu_types::limits::BEHIND_AFTER_MS;
 
 /// The kinds of findings of which there may be one for every group.
 pub const KINDS: [&str; 3] = ["position-above-end", "group-without-members", "group-stuck"];

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-pub use quipu_proto::v1::{GroupLoad, Rate, SummaryRequest, SummaryResponse, TopicLag, TopicLoad};
+pub use quipu_proto::v1::{
+    Chart, ChartRequest, GroupLoad, Rate, SummaryRequest, SummaryResponse, TopicLag, TopicLoad,
+    Trouble,
+};
 use quipu_types::{Effect, NodeId};
 
 use super::Admin;

@@ -14,6 +14,7 @@ use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded};
 use crate::AdminError;
 use crate::cluster::ClusterDescription;
+use crate::history::Charted;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange, scale};
@@ -55,6 +56,9 @@ impl Caller {
         let mut summary = self.broker().summary(selection, sees_topic, sees_group).await;
         if !rights.allows(Inspect, CLUSTER) {
             summary.traffic = None;
+            if matches!(selection.chart, Some((Charted::Traffic, _))) {
+                summary.chart = None;
+            }
         }
         Ok(summary)
     }

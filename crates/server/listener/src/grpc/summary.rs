@@ -1,8 +1,9 @@
 //! Statistics of the partitions and groups that this node leads.
 
+use quipu_broker::history::{Chart, Charted, Since, Trouble};
 use quipu_broker::summary::{GroupLoad, Rate, Selection, TopicLag, TopicLoad};
 use quipu_proto::v1;
-use quipu_types::limits::SUMMARY_NAMES_MAX;
+use quipu_types::limits::{HISTORY_MINUTES, SUMMARY_NAMES_MAX};
 
 use super::call::{Call, Handled};
 use super::validate;
@@ -14,10 +15,14 @@ pub(super) async fn handle(
 ) -> Handled<v1::SummaryResponse> {
     validate::at_most(request.topics.len(), SUMMARY_NAMES_MAX, "topics")?;
     validate::at_most(request.groups.len(), SUMMARY_NAMES_MAX, "groups")?;
+    if let Some(chart) = &request.chart {
+        validate::at_most(chart.minutes as usize, HISTORY_MINUTES, "chart.minutes")?;
+    }
     let selection = Selection {
         is_all: request.all,
         topics: request.topics.into_iter().collect(),
         groups: request.groups.into_iter().collect(),
+        chart: request.chart.map(decode_chart),
     };
 
     let summary = call.caller.summary(&selection).await?;
@@ -30,7 +35,32 @@ pub(super) async fn handle(
         slices: saturating_count(summary.slices),
         reported_slices: summary.reported_slices,
         series_end_ms: summary.series_end_ms,
+        chart: summary.chart.map(encode_chart),
+        troubles: summary.troubles.into_iter().map(encode_trouble).collect(),
     })
+}
+
+fn decode_chart(v1::ChartRequest { topic, reader, minutes }: v1::ChartRequest) -> (Charted, usize) {
+    let charted = match (topic.is_empty(), reader.is_empty()) {
+        (true, true) => Charted::Traffic,
+        (false, true) => Charted::Topic(topic),
+        (true, false) => Charted::Group(reader),
+        (false, false) => Charted::Queue { topic, name: reader },
+    };
+    (charted, minutes as usize)
+}
+
+fn encode_chart(Chart { end_ms, step_ms, written, read, waiting }: Chart) -> v1::Chart {
+    v1::Chart { end_ms, step_ms, written, read, waiting }
+}
+
+fn encode_trouble((trouble, since): (Trouble, Since)) -> v1::Trouble {
+    let start = v1::Trouble { since_ms: since.at_ms, is_exact: since.is_exact, ..<_>::default() };
+    match trouble {
+        Trouble::Group(reader) => v1::Trouble { reader, ..start },
+        Trouble::Queue { topic, name } => v1::Trouble { topic, reader: name, ..start },
+        Trouble::Node(node) => v1::Trouble { node: Some(node.get()), ..start },
+    }
 }
 
 fn encode_topic(load: TopicLoad) -> v1::TopicLoad {

@@ -1,0 +1,260 @@
+//! Each node reports what it leads, and adds the reports of all nodes to its history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_groups::MeasuredLag;
+use quipu_metadata::{Image, TopicRecord};
+use quipu_node::{Payload, calls};
+use quipu_queues::{DescribedPartition, Detail};
+use quipu_runtime::Deadline;
+use quipu_shard::Shard;
+use quipu_types::{ShardId, dead_letters};
+use serde::{Deserialize, Serialize};
+
+use super::recent::step_at;
+use super::track::{Counter, Reading, Subject, Track};
+use crate::Broker;
+use crate::topics::YieldBudget;
+
+/// The time between two rounds. A step has three, so that an election leaves no gap.
+const ROUND_MS: i64 = 5_000;
+/// A round ends without the reports that take longer.
+const ROUND_LENGTH_MAX: Duration = Duration::from_secs(4);
+/// The nodes begin a round at the same time, and share a report that is at most this old.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The response to [`calls::HISTORY_REPORT`].
+#[derive(Default, Serialize, Deserialize)]
+struct Report {
+    readings: Vec<(Subject, Reading)>,
+    /// The shards whose groups are all in `readings`.
+    coordinated: Vec<ShardId>,
+}
+
+pub(crate) fn serve_peers(broker: &Broker) {
+    // The broker owns the handler, so a strong reference would form a cycle.
+    let inner = Arc::downgrade(&broker.inner);
+    let latest = Arc::new(tokio::sync::Mutex::new((Duration::ZERO, Bytes::new())));
+    broker.node.on_call(calls::HISTORY_REPORT, move |node, _| {
+        let broker = inner.upgrade().map(|inner| Broker { node, inner });
+        let latest = Arc::clone(&latest);
+        async move {
+            let Some(broker) = broker else { return Err("the node is shutting down".to_owned()) };
+            let mut latest = latest.lock().await;
+            let (expires_at, encoded) = &mut *latest;
+            if broker.clock().monotonic() >= *expires_at {
+                *encoded = report(&broker).await.encode();
+                *expires_at = broker.clock().monotonic() + REPORT_AGE_MAX;
+            }
+            Ok(encoded.clone())
+        }
+    });
+}
+
+/// Keeps the history up to date, until cancelled.
+pub(crate) async fn run(broker: Broker) {
+    loop {
+        // A round begins in the middle of its period, so that it is never near the end of a step.
+        let late_ms = (broker.cluster_time().get() + ROUND_MS / 2).rem_euclid(ROUND_MS);
+        tokio::time::sleep(Duration::from_millis(ROUND_MS.abs_diff(late_ms))).await;
+
+        let step = step_at(broker.cluster_time());
+        judge_nodes(&broker);
+        let reports = request_reports(&broker).await;
+        record(&broker, step, reports).await;
+    }
+}
+
+fn judge_nodes(broker: &Broker) {
+    let now_ms = broker.cluster_time().get();
+    for node in broker.image().nodes.keys() {
+        let is_down = !broker.node.consensus.is_alive(*node);
+        let mut tracks = broker.inner.history.tracks.lock();
+        tracks.entry(Subject::Node(*node)).or_default().judge(now_ms, is_down, 0);
+    }
+}
+
+/// The report of each live node, or `None` if it did not respond.
+async fn request_reports(broker: &Broker) -> Vec<Option<Report>> {
+    let consensus = &broker.node.consensus;
+    let deadline = Deadline::after(broker.clock(), ROUND_LENGTH_MAX);
+    let mut requests = Vec::new();
+    for &node in broker.image().nodes.keys() {
+        if consensus.is_alive(node) {
+            requests.push(consensus.call_bulk(node, calls::HISTORY_REPORT, Bytes::new(), deadline));
+        }
+    }
+    let responses = futures::future::join_all(requests).await;
+    responses.into_iter().map(|response| response.ok().and_then(Report::decode)).collect()
+}
+
+async fn record(broker: &Broker, step: u32, reports: Vec<Option<Report>>) {
+    let image = broker.image();
+    let live_nodes = reports.len();
+    let mut budget = YieldBudget::default();
+
+    let mut sums: BTreeMap<Subject, Reading> = BTreeMap::new();
+    let mut coordinated: BTreeSet<ShardId> = BTreeSet::new();
+    for report in reports {
+        let Some(report) = report else { continue };
+        coordinated.extend(report.coordinated);
+        for (subject, reading) in report.readings {
+            budget.consume(1).await;
+            sums.entry(subject).or_default().include(reading);
+        }
+    }
+
+    let tracks = &broker.inner.history.tracks;
+    tracks.lock().retain(|it, _| sums.contains_key(it) || may_exist(it, &image, &coordinated));
+    for (subject, sum) in sums {
+        budget.consume(1).await;
+        let is_complete = parts(&subject, &image, live_nodes) == Some(sum.parts);
+        let mut tracks = tracks.lock();
+        let track = tracks.entry(subject).or_insert_with(|| Track::new(step));
+        if is_complete {
+            track.observe(step, sum);
+        }
+    }
+}
+
+/// Whether a subject that no node has reported may still exist.
+fn may_exist(subject: &Subject, image: &Image, coordinated: &BTreeSet<ShardId>) -> bool {
+    match subject {
+        Subject::Topic(topic) => image.topic_by_id(topic).is_some(),
+        Subject::BytesIn | Subject::BytesOut => true,
+        Subject::Group(name, _) => {
+            image.coordinator_shard(name).is_some_and(|shard| !coordinated.contains(&shard))
+        }
+        Subject::Queue(name, topic, id) => {
+            let queue = image.topic_by_id(topic).and_then(|topic| topic.queues.get(name));
+            queue.is_some_and(|queue| queue.id == *id)
+        }
+        Subject::Node(node) => image.nodes.contains_key(node),
+    }
+}
+
+/// The number of parts in a complete reading.
+fn parts(subject: &Subject, image: &Image, live_nodes: usize) -> Option<usize> {
+    match subject {
+        Subject::Topic(topic) | Subject::Queue(_, topic, _) => {
+            Some(image.topic_by_id(topic)?.partitions.len())
+        }
+        // A minority cannot tell whether the other nodes serve clients.
+        Subject::BytesIn | Subject::BytesOut => Some(live_nodes.max(image.nodes.len() / 2 + 1)),
+        Subject::Group(..) | Subject::Node(_) => Some(1),
+    }
+}
+
+async fn report(broker: &Broker) -> Report {
+    let image = broker.image();
+    let led_shards = broker.reported_shards();
+    let mut budget = YieldBudget::default();
+    let mut report = Report::default();
+
+    report.add_traffic(broker);
+    for topic in image.topics.values() {
+        budget.consume(topic.partitions.len()).await;
+        if report.add_topic(broker, topic, &led_shards) {
+            report.add_queues(broker, topic, &led_shards).await;
+        }
+    }
+
+    let measured = broker.groups().measured(led_shards.values());
+    for (shard, groups) in measured {
+        report.coordinated.push(shard);
+        for (name, group) in groups.iter() {
+            budget.consume(group.topics.len()).await;
+            if name.as_str() == dead_letters::GROUP {
+                continue;
+            }
+            for (topic, lag) in &group.topics {
+                let subject = Subject::Group(name.as_str().to_owned(), *topic);
+                report.readings.push((subject, group_reading(lag, group.at.get())));
+            }
+        }
+    }
+    report
+}
+
+impl Report {
+    fn add_traffic(&mut self, broker: &Broker) {
+        let at_ms = broker.cluster_time().get();
+        let basis = broker.inner.counting_since_ms.unsigned_abs();
+        let (bytes_in, bytes_out) = broker.node.metrics.bytes();
+        for (subject, total) in [(Subject::BytesIn, bytes_in), (Subject::BytesOut, bytes_out)] {
+            let counter = Counter { at_ms, total, basis };
+            self.readings.push((subject, Reading { parts: 1, counter, ..Reading::default() }));
+        }
+    }
+
+    /// Returns whether this node leads a partition of the topic.
+    fn add_topic(
+        &mut self,
+        broker: &Broker,
+        topic: &TopicRecord,
+        led_shards: &BTreeMap<ShardId, Shard>,
+    ) -> bool {
+        let mut sum = Reading::default();
+        for (partition, shard) in topic.placed() {
+            if let Some(handle) = led_shards.get(&shard).and_then(|it| it.partition(partition)) {
+                sum.parts += 1;
+                sum.counter.total += handle.progress().high_watermark().get();
+            }
+        }
+        if sum.parts == 0 {
+            return false;
+        }
+
+        sum.counter.at_ms = broker.cluster_time().get();
+        self.readings.push((Subject::Topic(topic.id), sum));
+        true
+    }
+
+    async fn add_queues(
+        &mut self,
+        broker: &Broker,
+        topic: &TopicRecord,
+        led_shards: &BTreeMap<ShardId, Shard>,
+    ) {
+        for (name, queue) in &topic.queues {
+            let at_ms = broker.cluster_time().get();
+            let mut sum = Reading::default();
+            for described in broker.queues().describe(topic, queue, Detail::Summary) {
+                let shard = topic.partitions[described.partition.get() as usize];
+                if led_shards.contains_key(&shard) && !described.summary.is_counting {
+                    sum.include(queue_reading(&described, at_ms));
+                }
+            }
+            if sum.parts > 0 {
+                self.readings.push((Subject::Queue(name.clone(), topic.id, queue.id), sum));
+            }
+            // The description has scanned the queue's entries.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+fn group_reading(lag: &MeasuredLag, at_ms: i64) -> Reading {
+    Reading {
+        parts: usize::from(lag.records.is_some()),
+        counter: Counter { at_ms, total: lag.committed, basis: lag.positions as u64 },
+        waiting: lag.records,
+        age_ms: lag.age_ms,
+    }
+}
+
+fn queue_reading(described: &DescribedPartition, at_ms: i64) -> Reading {
+    let queue = &described.summary;
+    let unsettled =
+        queue.backlog + queue.ready + queue.locked + queue.delayed + queue.retrying + queue.blocked;
+    let settled = described.end.get().saturating_sub(unsettled);
+    Reading {
+        parts: 1,
+        counter: Counter { at_ms, total: settled, basis: queue.lost },
+        waiting: Some(unsettled),
+        age_ms: queue.oldest_ready_ms,
+    }
+}

@@ -1,0 +1,59 @@
+//! Charts, and since when something has been behind or down.
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::NewRecord;
+use quipu_client::queue::NewQueue;
+use quipu_client::summary::ChartRequest;
+use quipu_insight::summary::Summary;
+use quipu_testkit::{Cluster, ClusterOptions, until};
+
+use super::{Plain, WAIT};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits until a group and a queue are behind"]
+async fn the_history_outlasts_a_leader_and_the_pages_say_since_when() -> Result<()> {
+    if quipu_testkit::skips_without("curl") {
+        return Ok(());
+    }
+    let mut plain = Plain::start(Cluster::prepare(ClusterOptions::default())?, Vec::new()).await?;
+    plain.topic("fees", 1, []).await?;
+    plain.client.queues().declare(NewQueue::new("fees", "sms")).await?;
+    plain.client.admin().commit_offsets("billing", [("fees", 0, 0)]).await?;
+    plain.client.publish(NewRecord::new("fees", "fee")).await?;
+
+    let request = ChartRequest { topic: "fees".into(), reader: "sms".into(), minutes: 15 };
+    let before = until("both readers are behind", WAIT, async || {
+        let it = Summary::charted(&plain.client, request.clone()).await?;
+        ensure!(it.since.groups.len() == 1 && it.since.queues.len() == 1, "{it:?}");
+        ensure!(it.chart.waiting.ends_with(&[Some(1.0); 2]), "{it:?}");
+        Ok(it.chart)
+    })
+    .await?;
+
+    let topic = plain.client.admin().describe_topic("fees").await?;
+    let leader = topic.partitions[0].leader.context("no leader")?;
+    plain.cluster.node(leader).kill()?;
+    let survivor = plain.at(leader % 3 + 1);
+    until("the pages say since when", WAIT, async || {
+        for path in [
+            "/nodes",
+            "/groups",
+            "/groups/billing?range=1h",
+            "/queues",
+            "/queues/sms?topic=fees&range=24h",
+        ] {
+            let page = survivor.get(path).await?;
+            ensure!(page.attributes("class").iter().any(|it| it == "since"), "{path}: {page}");
+        }
+        Ok(())
+    })
+    .await?;
+
+    let after = Summary::charted(&plain.client, request).await?.chart;
+    let new_points = usize::try_from((after.end_ms - before.end_ms) / after.step_ms)?;
+    ensure!(after.waiting.iter().nth_back(new_points) == Some(&Some(1.0)), "{after:?}");
+
+    survivor.get("/groups/billing?range=7d").await?.is(400, "24h")?;
+    plain.cluster.end();
+    Ok(())
+}
