@@ -100,9 +100,9 @@ class Tab:
         if name != "missing":
             self.faults += [f"{name}: {it}" for it in self.page.locator("#problem").all_inner_texts()]
 
-    def view(self, theme: str, width: int, height: int = HEIGHT) -> None:
+    def view(self, theme: str, width: int) -> None:
         self.page.emulate_media(color_scheme=theme)
-        self.page.set_viewport_size({"width": width, "height": height})
+        self.page.set_viewport_size({"width": width, "height": HEIGHT})
         # The page's script gets the event `resize` with the next frame.
         self.page.evaluate("() => new Promise(requestAnimationFrame)")
 
