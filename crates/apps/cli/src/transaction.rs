@@ -1,11 +1,9 @@
 //! `quipu transaction`: lists unfinished transactions, and aborts one.
 
-use quipu_client::framework::leaders::high_watermarks;
-use quipu_client::{
-    Admin, Client, ErrorCode, GroupDescription, Start, Transaction, TransactionTopic,
-};
+use quipu_client::{Admin, Client, ErrorCode, GroupDescription, Transaction, TransactionTopic};
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::doctor::transactions::sample;
+use quipu_insight::extent;
 use quipu_insight::text::duration;
 
 use crate::args::{Global, TransactionVerb};
@@ -86,14 +84,7 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
 /// [`note_delays`], it needs no permission on the transaction. A failed lookup only omits the note.
 pub(crate) async fn note_hidden_records(client: &Client, topic: &str) {
-    // Read the high watermarks before the readable ends. In the other order, a record that is
-    // appended in between would count as hidden.
-    let Ok(watermarks) = high_watermarks(&client.admin(), topic).await else { return };
-    let reader = client.reader(topic).from(Start::Latest);
-    let Ok(ends) = reader.find_starts().await else { return };
-
-    let hidden_offsets: u64 =
-        ends.iter().filter_map(|(index, end)| watermarks.get(index)?.checked_sub(*end)).sum();
+    let hidden_offsets = extent::hidden_offsets(client, topic, &[]).await.unwrap_or(0);
     if hidden_offsets > 0 {
         output::note(&format!(
             "note: an open transaction hides the last {} of {topic}, which may include acknowledged \

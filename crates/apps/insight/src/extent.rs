@@ -86,10 +86,10 @@ pub struct Extent {
 }
 
 /// The result of one read of a partition.
-struct Portion {
-    records: Vec<Record>,
-    next_offset: u64,
-    first_undecodable: Option<Arc<Corrupt>>,
+pub(crate) struct Portion {
+    pub(crate) records: Vec<Record>,
+    pub(crate) next_offset: u64,
+    pub(crate) first_undecodable: Option<Arc<Corrupt>>,
 }
 
 impl Extent {
@@ -304,7 +304,12 @@ impl Extent {
         Ok((portion.records, portion.next_offset))
     }
 
-    async fn portion(&self, partition: u32, range: Range<u64>, count: usize) -> Result<Portion> {
+    pub(crate) async fn portion(
+        &self,
+        partition: u32,
+        range: Range<u64>,
+        count: usize,
+    ) -> Result<Portion> {
         let wanted_count = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
         let builder = self
             .client
@@ -340,6 +345,17 @@ impl Extent {
         }
         Ok(Portion { records, next_offset: range.end, first_undecodable })
     }
+}
+
+/// The number of offsets in these partitions that cannot be read until an open transaction ends.
+/// An empty list means all partitions. It needs no permission on the transaction.
+pub async fn hidden_offsets(client: &Client, topic: &str, partitions: &[u32]) -> Result<u64> {
+    // Read the high watermarks before the readable ends. In the other order, a record that is
+    // appended in between would count as hidden.
+    let watermarks = Box::pin(high_watermarks(&client.admin(), topic)).await?;
+    let reader = client.reader(topic).partitions(partitions.to_vec()).from(Start::Latest);
+    let ends = Box::pin(reader.find_starts()).await?;
+    Ok(ends.iter().filter_map(|(index, end)| watermarks.get(index)?.checked_sub(*end)).sum())
 }
 
 /// The memory of a record, in bytes.

@@ -10,7 +10,7 @@ use quipu_client::{Result, TimestampMs};
 use tokio::time::Instant;
 
 use crate::decode::Decoder;
-use crate::extent::{Extent, READ_BYTES_MAX, size};
+use crate::extent::{Extent, Portion, READ_BYTES_MAX, size};
 use crate::filter::{Content, Filter};
 
 /// Time after which a step ends, provided that it has read from every partition.
@@ -24,7 +24,7 @@ pub struct Step<R> {
     pub rows: Vec<R>,
     /// The time back to which the search has come.
     pub reached: Option<TimestampMs>,
-    /// Whether the filter needed a value that could not be decoded.
+    /// Whether a batch, or a value that the filter needed, could not be decoded.
     pub has_undecoded: bool,
 }
 
@@ -94,7 +94,9 @@ pub async fn newest<R>(
 
         let start = tail.low_offset.saturating_sub(window_offsets).max(extent.ranges[index].start);
         let range = start..tail.low_offset;
-        let (records, next_offset) = extent.read(*index, range.clone(), usize::MAX).await?;
+        let Portion { records, next_offset, first_undecodable } =
+            extent.portion(*index, range.clone(), usize::MAX).await?;
+        step.has_undecoded |= first_undecodable.is_some();
         let read_bytes: usize = records.iter().map(size).sum();
         total_bytes += read_bytes;
         if next_offset < range.end {

@@ -5,7 +5,7 @@ mod report;
 mod search;
 mod tree;
 
-pub use findings::{Findings, Location, Positions, Problem, Query, Stop};
+pub use findings::{Findings, Location, Positions, Problem, Query, Remainder, Stop};
 pub use report::{Event, Group, Letter, Report, State};
 pub use search::{find_events, run};
 pub use tree::Remark;

@@ -64,6 +64,8 @@ pub struct SearchPage {
     pub bytes_read: u64,
     /// The number of batches that were not searched, because they cannot be decoded.
     pub undecodable_batches: u32,
+    /// The number of offsets that cannot be searched until an open transaction ends.
+    pub hidden_offsets: u64,
 }
 
 /// An event's position and attributes. Each attribute has at most [`crate::ID_BYTES_MAX`] bytes.
@@ -139,7 +141,9 @@ impl Search {
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
-        let end = command.end.unwrap_or(confirmed_end).min(confirmed_end).min(handle.last_stable());
+        let stable_end = confirmed_end.min(handle.last_stable());
+        let hidden_offsets = confirmed_end.get() - stable_end.get();
+        let end = command.end.unwrap_or(stable_end).min(stable_end);
 
         // The job owns the lock, so a client that cancels its calls cannot run several jobs.
         let mut index = deadline
@@ -163,7 +167,7 @@ impl Search {
         if let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut page {
             *is_repairing = self.hosting.note_damage(&known.image, partition, *asked);
         }
-        Ok(page?)
+        Ok(SearchPage { hidden_offsets, ..page? })
     }
 }
 

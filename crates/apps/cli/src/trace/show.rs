@@ -103,6 +103,10 @@ pub(super) fn summary(report: &Report) -> Vec<String> {
         events.len()
     )];
 
+    if report.hidden_offsets > 0 {
+        let count = report.hidden_offsets;
+        lines.push(format!("{count} offset(s) not searched yet: they wait for open transactions"));
+    }
     if *topics_denied > 0 {
         lines.push(format!("{topics_denied} topic(s) left out: you may not subscribe to them"));
     }

@@ -49,8 +49,33 @@ impl Location {
 /// A group's committed offsets in one topic, by partition.
 pub type Positions = BTreeMap<u32, u64>;
 
+/// The topics that a search still has to cover after an interruption. The default is all topics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Remainder {
+    /// Topics are searched by name, and those before this name are finished.
+    pub first_topic: String,
+    /// The topics that have events. They are searched again with their dead letters, so that the
+    /// last search has the whole result.
+    pub with_events: BTreeSet<String>,
+}
+
+impl Remainder {
+    /// Sorts after the name of every topic.
+    const END: &'static str = "~";
+
+    pub(super) fn contains(&self, topic: &str) -> bool {
+        topic >= self.first_topic.as_str()
+            || self.with_events.contains(topic)
+            || topic.strip_suffix(TOPIC_SUFFIX).is_some_and(|it| self.with_events.contains(it))
+    }
+}
+
 #[derive(Default)]
 pub struct Findings {
+    /// Set it before a search, to continue an earlier one.
+    pub scope: Remainder,
+    /// The partitions whose search has not ended. `None` until the partitions are known.
+    pub pending: Option<BTreeSet<TopicPartition>>,
     pub events: Vec<FoundEvent>,
     /// The groups that read each topic, by topic and group.
     pub readers: BTreeMap<String, BTreeMap<String, Positions>>,
@@ -65,6 +90,8 @@ pub struct Findings {
     /// The partitions that were searched completely.
     pub searched: BTreeSet<TopicPartition>,
     pub records_read: u64,
+    /// The number of offsets that cannot be searched until an open transaction ends.
+    pub hidden_offsets: u64,
     /// The progress. `steps` is 0 until the partitions are known.
     pub steps_done: u64,
     pub steps: u64,
@@ -73,6 +100,18 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// The scope of a search that continues this one.
+    pub fn remainder(&self) -> Remainder {
+        let mut remainder = self.scope.clone();
+        if let Some(pending) = &self.pending {
+            let mut topics = pending.iter().map(|partition| &*partition.topic);
+            let first = topics.find(|topic| *topic >= self.scope.first_topic.as_str());
+            remainder.first_topic = first.unwrap_or(Remainder::END).to_owned();
+        }
+        remainder.with_events.extend(self.events.iter().map(|it| it.record.topic.to_string()));
+        remainder
+    }
+
     pub fn add_problem(&mut self, subject: String, error: impl ToString) {
         self.problems.push(Problem { subject, error: error.to_string() });
     }
@@ -100,5 +139,30 @@ impl Findings {
         partitions.keys().all(|partition| {
             self.searched.contains(partition) || self.is_for_another(&partition.topic, topic)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_search_continues_at_its_first_unfinished_topic() {
+        let remaining = |pending: Option<Vec<&str>>| {
+            let scope =
+                Remainder { first_topic: "c".to_owned(), with_events: ["a".to_owned()].into() };
+            let pending = pending.map(|topics| {
+                BTreeSet::from_iter(topics.into_iter().map(|it| TopicPartition::new(it, 0)))
+            });
+            let remainder = Findings { scope, pending, ..Findings::default() }.remainder();
+
+            let mut topics = vec!["a", "a.dlq", "b", "c", "d", "z"];
+            topics.retain(|topic| remainder.contains(topic));
+            topics.join(" ")
+        };
+
+        assert_eq!(remaining(None), "a a.dlq c d z");
+        assert_eq!(remaining(Some(vec!["a", "d"])), "a a.dlq d z");
+        assert_eq!(remaining(Some(Vec::new())), "a a.dlq");
     }
 }

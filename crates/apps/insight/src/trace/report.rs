@@ -27,6 +27,8 @@ pub struct Report {
     pub partitions_searched: usize,
     pub topics_denied: usize,
     pub records_read: u64,
+    /// The number of offsets that cannot be searched until an open transaction ends.
+    pub hidden_offsets: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -133,6 +135,7 @@ impl Report {
             partitions_searched: findings.searched.len(),
             topics_denied: findings.denied.len(),
             records_read: findings.records_read,
+            hidden_offsets: findings.hidden_offsets,
         }
     }
 }

@@ -65,6 +65,8 @@ impl<'a> Search<'a> {
 
     async fn search_partitions(&self) -> Result<(), Error> {
         let partitions = self.partitions().await?;
+        let pending = partitions.iter().map(|(partition, _)| partition.clone()).collect();
+        self.findings.borrow_mut().pending = Some(pending);
         self.findings.borrow_mut().steps = STEPS * partitions.len() as u64;
         let searches = stream::iter(partitions)
             .map(|(partition, shard)| Box::pin(self.search(partition, shard)))
@@ -172,6 +174,9 @@ impl<'a> Search<'a> {
                 }
             }
         }
+
+        partitions.retain(|(partition, _)| findings.scope.contains(&partition.topic));
+        partitions.sort();
         Ok(partitions)
     }
 
@@ -183,7 +188,7 @@ impl<'a> Search<'a> {
 
         if self.unavailable_shards.borrow().contains(&shard) {
             self.add_problem(subject, format_args!("its shard {shard} is unavailable"));
-        } else if let Err(error) = self.read_pages(partition, &mut steps).await {
+        } else if let Err(error) = self.read_pages(partition.clone(), &mut steps).await {
             if error.code() == Some(ErrorCode::Denied) {
                 if self.query.topics.contains(&topic) {
                     return Err(error);
@@ -197,7 +202,11 @@ impl<'a> Search<'a> {
             }
         }
 
-        self.findings.borrow_mut().steps_done += STEPS - steps;
+        let mut findings = self.findings.borrow_mut();
+        findings.steps_done += STEPS - steps;
+        if let Some(pending) = &mut findings.pending {
+            pending.remove(&partition);
+        }
         Ok(())
     }
 
@@ -231,6 +240,9 @@ impl<'a> Search<'a> {
             findings.steps_done += steps_reached - *steps;
             *steps = steps_reached;
             findings.records_read += page.records_read;
+            if page.offsets_left == 0 {
+                findings.hidden_offsets += page.hidden_offsets;
+            }
             findings.events.extend(page.events);
             if findings.events.len() > *limit {
                 findings.events.truncate(*limit);

@@ -63,6 +63,8 @@ pub struct SearchPage {
     pub records_read: u64,
     /// The number of batches that were not searched, because they cannot be decoded.
     pub undecodable_batches: u32,
+    /// The number of offsets that cannot be searched until an open transaction ends.
+    pub hidden_offsets: u64,
 }
 
 /// An event that a [`Search`] found. Its publisher chose the attributes: each has at most 512 bytes,
@@ -143,6 +145,7 @@ impl Search {
             offsets_left: page.end_offset.saturating_sub(page.next_offset),
             records_read: page.records_read,
             undecodable_batches: page.undecodable_batches,
+            hidden_offsets: page.hidden_offsets,
         }))
     }
 

@@ -19,6 +19,7 @@ pub(super) async fn handle(call: Call, request: v1::SearchRequest) -> Handled<v1
         end_offset: page.end.get(),
         records_read: page.records_read,
         undecodable_batches: page.undecodable_batches,
+        hidden_offsets: page.hidden_offsets,
         error: None,
     })
 }
