@@ -4,7 +4,7 @@
 mod absences;
 mod bad_input;
 mod churn;
-mod committed_reads;
+pub(crate) mod committed_reads;
 mod dead_letters;
 mod fairness;
 mod faults;

@@ -12,6 +12,7 @@ mod queues;
 mod sample;
 mod stores;
 mod streams;
+mod verdicts;
 mod walk;
 
 use std::time::Duration;

@@ -23,7 +23,7 @@ use crate::groups::sinks::stored;
 const TOPIC: &str = "fees";
 
 /// Writes `[number]` in a transaction of the id `pay-NUMBER`, which stays open without `commit`.
-async fn write(
+pub(crate) async fn write(
     cluster: &Cluster,
     topic_id: &Bytes,
     number: u64,

@@ -2,7 +2,7 @@
 //
 //   data-every    refresh this element, at most every so many seconds
 //   data-src      where its content comes from; data-lazy loads it immediately
-//   data-next     the next step of a search, whose rows join these
+//   data-next     the next step of a search, whose rows join these, or with data-whole replace them
 //   data-url      the address that shows the current state again
 //   data-panel    open this link in the side panel; data-dialog opens it as a dialog
 //   data-filter   apply this form while the viewer types; data-submit, when a choice changes
@@ -120,7 +120,7 @@ async function follow(results) {
       continue;
     }
     const [before, added] = [all("tbody tr", results).map((row) => row.cloneNode(true)), all("tbody tr", fresh)];
-    one("tbody", fresh)?.replaceChildren(...(isLive ? [...added, ...before].slice(0, LIVE_ROWS) : [...before, ...added]));
+    if (!("whole" in fresh.dataset)) one("tbody", fresh)?.replaceChildren(...(isLive ? [...added, ...before].slice(0, LIVE_ROWS) : [...before, ...added]));
     next = fresh.dataset.next;
     morph(results, fresh.childNodes);
   }

@@ -3,6 +3,7 @@
 pub(crate) mod dead_letters;
 pub(crate) mod findings;
 pub(crate) mod flows;
+pub(crate) mod gaps;
 pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod instance;

@@ -141,6 +141,12 @@ impl Graph {
         Ok(())
     }
 
+    /// The open dead letters that no service on the map shows, because they were not read.
+    fn uncounted_dead_letters(&self) -> u64 {
+        let open: u64 = self.summary.topics.values().filter_map(|it| it.dead_letters).sum();
+        open.saturating_sub(self.dead_letters.values().sum::<usize>() as u64)
+    }
+
     fn rate(&self, topic: &str) -> f64 {
         self.summary.topics.get(topic).and_then(|it| it.rate).unwrap_or(0.0)
     }
@@ -234,12 +240,14 @@ impl Graph {
     fn handler_entry(&self, name: &str, is_centre: bool) -> Markup {
         let groups = self.groups.get(name).into_iter().flatten();
         let queue = self.queues.get(name).into_iter().flatten().min_by_key(|queue| queue.state);
-        let readers = BTreeSet::from_iter(groups.clone().chain(queue.map(|queue| &queue.queue)));
+        let queue_names = self.queues.get(name).into_iter().flatten().map(|queue| &queue.queue);
+        let readers = BTreeSet::from_iter(groups.clone().chain(queue_names));
         let dead_count: usize =
             readers.into_iter().filter_map(|reader| self.dead_letters.get(reader)).sum();
-        let worst = groups
-            .map(|group| (group, &self.summary.groups[group]))
-            .max_by_key(|(_, figures)| figures.lag_ms);
+        let worst =
+            groups.map(|group| (group, &self.summary.groups[group])).max_by_key(|(_, figures)| {
+                (super::groups::tone(figures) != Tone::Good, figures.lag_ms)
+            });
 
         html! {
             div.entry.centre[is_centre] {
@@ -338,6 +346,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (parts::header(parent, title, "quipu catalog build", ""))
         (parts::incomplete_notice(&graph.summary))
+        @let uncounted = graph.uncounted_dead_letters();
+        @if uncounted > 0 {
+            (Tone::Note.notice(html! {
+                "The counts of the services leave out "
+                a href="/dead-letters" { (shown::counted(uncounted, "dead letter")) }
+                "."
+            }))
+        }
         @if columns.len() < 2 {
             (parts::empty(
                 "map",

@@ -333,10 +333,13 @@ struct Progress {
     found: usize,
     /// The time back to which the search has come.
     reached: Option<TimestampMs>,
+    /// Whether a notice names records that the search cannot cover.
+    has_gaps: bool,
 }
 
 async fn step(viewer: &Viewer) -> Result<Markup> {
     let filter = selection::filter(viewer)?;
+    let gaps = Box::pin(super::gaps::notice(viewer)).await?;
     let mut rest = selection::extent(viewer).await?;
     let total_offsets = rest.len();
     let is_live = viewer.has("live");
@@ -376,6 +379,7 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
 
     let searched =
         viewer.get::<u64>("searched")?.unwrap_or(0).saturating_add(step_offsets - rest.len());
+    let has_undecoded = step.has_undecoded || viewer.has("undecoded");
     let progress = Progress {
         rest,
         start,
@@ -383,9 +387,9 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
         searched,
         found: found.saturating_add(step.rows.len()),
         reached: step.reached,
+        has_gaps: gaps.is_some() || has_undecoded,
     };
 
-    let has_undecoded = step.has_undecoded || viewer.has("undecoded");
     let next = Url::topic(&viewer.name)
         .join("rows")
         .keep(&viewer.query, &view_without(&[]))
@@ -394,10 +398,11 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
         .with("found", progress.found);
 
     let table = html! {
+        @if let Some(gaps) = &gaps { (gaps) }
         @if has_undecoded {
             (Tone::Warning.notice(
-                "The filter could not look into some values, because they could not be decoded. \
-                 Their side panel says why.",
+                "Some records were not searched, because they could not be decoded. \
+                 If they are listed without a filter, their side panel says why.",
             ))
         }
         @if progress.found > 0 {
@@ -483,7 +488,7 @@ fn live(
 }
 
 fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> Markup {
-    let Progress { rest, start, newer, searched, found, reached } = progress;
+    let Progress { rest, start, newer, searched, found, reached, has_gaps } = progress;
     let page = Url::topic(&viewer.name).keep(&viewer.query, &VIEW);
     let is_first = !viewer.has("searched");
     let next = if *found < ROWS && !rest.is_empty() {
@@ -514,7 +519,9 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                         } @else {
                             (shown::counted(found, "record"))
                         }
-                        @if rest.is_empty() {
+                        @if rest.is_empty() && *has_gaps {
+                            ", in what could be searched"
+                        } @else if rest.is_empty() {
                             ", and none is older"
                         } @else if let Some(time) = reached {
                             ", back to " (shown::time(*time))
@@ -538,7 +545,14 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
             }
             (table)
             @if *found == 0 && rest.is_empty() {
-                @if is_filtered || is_narrowed {
+                @if *has_gaps {
+                    (parts::empty(
+                        "search",
+                        "Not found in what could be searched",
+                        "The notice above says what is left out.",
+                        "",
+                    ))
+                } @else if is_filtered || is_narrowed {
                     (parts::empty(
                         "filter",
                         "No record matches",

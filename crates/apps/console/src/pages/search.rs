@@ -10,15 +10,16 @@ use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan};
 use tokio::time::{Duration, Instant, timeout_at};
 
+use super::gaps::Gaps;
 use crate::assets::icon;
-use crate::parts::{self, ROWS};
+use crate::parts::{self, Tone, row};
 use crate::selection::Position;
 use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
 
 const SUGGESTIONS: usize = 8;
-/// How long the records of all topics are searched for a text.
+/// How long one request searches the records of topics for a text.
 const SCAN_TIME: Duration = Duration::from_secs(3);
 
 /// A name that contains the text.
@@ -34,6 +35,7 @@ enum TopicSearch {
     /// The position of the newest match.
     Found(String),
     NotFound,
+    Denied,
     /// Not all records were examined.
     Incomplete,
 }
@@ -53,10 +55,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         });
     }
 
-    let mut hits = find_names(viewer).await?;
+    let summary = Summary::all(viewer.client()).await?;
+    let mut hits = find_names(viewer, &summary).await?;
     hits.sort_by_key(|hit| (hit.name != text, hit.name.len()));
     if !is_suggestion && !text.is_empty() {
-        if hits.is_empty() {
+        if hits.is_empty() && summary.has_all_groups {
             return Ok(Reply::Redirect(Url::trace(&text)));
         }
         let exact_hits = Vec::from_iter(hits.iter().filter(|hit| hit.name == text));
@@ -65,9 +68,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     }
 
-    let limit = if is_suggestion { SUGGESTIONS } else { ROWS };
+    let count = hits.len();
+    let pager = parts::keep_page(viewer, &mut hits)?;
+    if is_suggestion {
+        hits.truncate(SUGGESTIONS);
+    }
     let list = html! {
-        @for hit in hits.iter().take(limit) {
+        @for hit in &hits {
             (hit_link(hit.icon_name, &hit.name, &hit.kind, &hit.url))
         }
         @if !text.is_empty() {
@@ -81,22 +88,23 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         div.heading {
             h1 { "Search" }
-            span.muted { (shown::counted(hits.len(), "name")) }
+            span.muted { (shown::counted(count, "name")) }
         }
+        (parts::incomplete_notice(&summary))
         div.hits { (list) }
+        (pager)
     };
     Reply::page("Search", Refresh::Never, body)
 }
 
 /// The hits, sorted by name and kind.
-async fn find_names(viewer: &Viewer) -> Result<Vec<Hit>> {
+async fn find_names(viewer: &Viewer, summary: &Summary) -> Result<Vec<Hit>> {
     let schemas = viewer.client().schemas();
     let is_wanted = parts::name_predicate(viewer);
     let mut hits = BTreeMap::new();
     let queues = viewer.client().queues();
-    let (queues, summary, subjects, announcements) = futures::try_join!(
+    let (queues, subjects, announcements) = futures::try_join!(
         quipu_insight::queues::declared(&queues, None),
-        Summary::all(viewer.client()),
         schemas.subjects(""),
         schemas.announcements()
     )?;
@@ -157,6 +165,10 @@ fn hit_link(icon_name: &str, name: &str, kind: &str, url: &Url) -> Markup {
 }
 
 async fn search_topic(viewer: &Viewer, topic: &str, filter: &Filter) -> Result<TopicSearch> {
+    if !viewer.session.may(&format!("subscribe:{topic}")).await {
+        return Ok(TopicSearch::Denied);
+    }
+
     let mut extent = Extent::of(viewer.client(), topic, &[]).await?;
     let position =
         |it: &Content<'_>| format!("{topic}/{}@{}", it.record.partition, it.record.offset);
@@ -169,77 +181,110 @@ async fn search_topic(viewer: &Viewer, topic: &str, filter: &Filter) -> Result<T
     })
 }
 
-/// For a text that is neither a name nor an id: the topics whose newest records contain it, and those
-/// that are too large to search here.
-pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
-    let mut topics = Vec::from_iter(Summary::all(viewer.client()).await?.topics);
-    topics.retain(|(_, figures)| figures.records > 0 || !figures.is_complete);
-    topics.sort_by_key(|(_, it)| it.records);
+/// A search of the newest records of all topics, for a text that is neither a name nor an id.
+pub(super) struct TextSearch {
+    /// The topics of this step that have the text, or were not searched to the end. The script
+    /// joins them to those of the earlier steps.
+    rows: Vec<Vec<Markup>>,
+    has_found: bool,
+    /// Whether a topic was not searched to the end.
+    has_partial: bool,
+    /// Whether the viewer may read any of the topics so far.
+    has_readable: bool,
+    /// The topic at which the next step starts.
+    next_topic: Option<String>,
+}
 
-    let term = format!("\"{text}\"");
-    let filter = Filter::parse(std::slice::from_ref(&term))?;
-    let deadline = Instant::now() + SCAN_TIME;
+impl TextSearch {
+    /// Searches the topics by name, from `first_topic`, until the time of a step has passed.
+    pub(super) async fn step(
+        viewer: &Viewer,
+        text: &str,
+        first_topic: &str,
+        gaps: &mut Gaps,
+    ) -> Result<Self> {
+        let mut topics = Summary::all(viewer.client()).await?.topics.split_off(first_topic);
+        topics.retain(|_, figures| figures.records > 0 || !figures.is_complete);
 
-    let mut found = Vec::new();
-    let mut unsearched = Vec::new();
-    let mut denied_count = 0;
-    for (name, topic) in &topics {
-        let url = Url::topic(name).with("q", &term);
-        let has_time = Instant::now() < deadline;
-        if has_time && !viewer.session.may(&format!("subscribe:{name}")).await {
-            denied_count += 1;
-            continue;
-        }
-
-        let search = if has_time {
-            match timeout_at(deadline, Box::pin(search_topic(viewer, name, &filter))).await {
-                Ok(Ok(search)) => search,
-                // The topic's own page searches again, and shows any error.
-                _ => TopicSearch::Incomplete,
-            }
-        } else {
-            TopicSearch::Incomplete
+        let term = format!("\"{text}\"");
+        let filter = Filter::parse(std::slice::from_ref(&term))?;
+        let deadline = Instant::now() + SCAN_TIME;
+        let mut search = Self {
+            rows: Vec::new(),
+            has_found: viewer.has("found"),
+            has_partial: viewer.has("partial"),
+            has_readable: viewer.has("readable"),
+            next_topic: None,
         };
 
-        match search {
-            TopicSearch::Found(position) => {
-                let note = format!("newest at {position}");
-                found.push(hit_link("topics", name, &note, &url.with("open", &position)));
+        for (index, name) in topics.keys().enumerate() {
+            let result = timeout_at(deadline, Box::pin(search_topic(viewer, name, &filter))).await;
+            match result {
+                Ok(Ok(found)) => search.add(name, &term, found, gaps),
+                // The first topic is never postponed, so that every step makes progress.
+                Err(_) if index > 0 => {
+                    search.next_topic = Some(name.clone());
+                    break;
+                }
+                // The topic's own page searches again, and shows any error.
+                Ok(Err(_)) | Err(_) => search.add(name, &term, TopicSearch::Incomplete, gaps),
             }
-            TopicSearch::NotFound => {}
+        }
+        Ok(search)
+    }
+
+    fn add(&mut self, topic: &str, term: &str, result: TopicSearch, gaps: &mut Gaps) {
+        let url = Url::topic(topic).with("q", term);
+        self.has_readable |= !matches!(result, TopicSearch::Denied);
+        match result {
+            TopicSearch::Found(position) => {
+                self.has_found = true;
+                let link = shown::link(&url.with("open", &position), topic);
+                self.rows.push(row![link, format!("Found, newest at {position}")]);
+            }
             TopicSearch::Incomplete => {
-                let note = format!("search {}", shown::counted(topic.records, "record"));
-                unsearched.push(hit_link("search", name, &note, &url));
+                self.has_partial = true;
+                let state = Tone::Note.status("Not searched to the end");
+                self.rows.push(row![shown::link(&url, topic), state]);
+            }
+            TopicSearch::Denied => gaps.has_denied = true,
+            TopicSearch::NotFound => {}
+        }
+    }
+
+    /// Adds the state to the URL of the next step. Returns `None` after the last step.
+    pub(super) fn next(&self, url: &Url) -> Option<Url> {
+        let url = url
+            .with("next", self.next_topic.as_ref()?)
+            .with_flag("found", self.has_found)
+            .with_flag("partial", self.has_partial)
+            .with_flag("readable", self.has_readable);
+        Some(url)
+    }
+
+    pub(super) fn into_markup(self, gaps: &Gaps) -> Markup {
+        html! {
+            @if !self.has_found && self.next_topic.is_none() { (self.nothing_found(gaps)) }
+            @if self.has_found || self.has_partial {
+                h2 {
+                    "As a key or a text"
+                    span.muted { "Open a topic to search all its records." }
+                }
+                (parts::table("Topics", &["Topic", "Result|lines"], self.rows))
             }
         }
     }
 
-    Ok(html! {
-        @if !found.is_empty() {
-            h2 { "Not an id, but a key or a text in" }
-            div.hits {
-                @for link in found { (link) }
-            }
-        } @else if denied_count > 0 && denied_count == topics.len() {
-            (parts::empty(
-                "lock",
-                "You may not search events",
-                "That needs the permission subscribe on their topic.",
-                "",
-            ))
-        } @else {
-            (parts::empty(
-                "search",
-                "No event with this id was found",
-                "No key or value that was searched contains it either.",
-                "",
-            ))
+    fn nothing_found(&self, gaps: &Gaps) -> Markup {
+        if gaps.has_denied && !self.has_readable {
+            let why = "That needs the permission subscribe on their topic.";
+            parts::empty("lock", "You may not search events", why, "")
+        } else if self.has_partial || !gaps.is_empty() {
+            let why = "The event may be in what this page names as left out.";
+            parts::empty("search", "Not found in what could be searched", why, "")
+        } else {
+            let why = "No key or value contains it either.";
+            parts::empty("search", "No event with this id was found", why, "")
         }
-        @if !unsearched.is_empty() {
-            h2 { "Not searched to the end" }
-            div.hits {
-                @for link in unsearched.iter().rev().take(ROWS) { (link) }
-            }
-        }
-    })
+    }
 }

@@ -56,6 +56,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let columns = ["Store", "Written|num m", "Events|num m", "Size|num m"];
     let body = html! {
         (header)
+        (parts::incomplete_notice(&summary))
         div #tools .tools { (parts::name_filter(viewer, "Filter by name")) }
         @if !stores.is_empty() {
             (parts::table("Stores", &columns, rows))
@@ -86,6 +87,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
         Some((stream.to_owned(), row![link, head, last, shown::time(record.timestamp)]))
     };
 
+    let gaps = Box::pin(super::gaps::notice(viewer)).await?;
     let mut extent = selection::extent(viewer).await?;
     let decoder = &viewer.session.decoder;
     let step = scan::newest(&mut extent, decoder, &Filter::default(), RECORDS_MAX, row).await?;
@@ -98,6 +100,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
             rows.push(cells);
         }
     }
+    let is_complete = gaps.is_none() && extent.is_empty() && rows.len() <= ROWS;
     rows.truncate(ROWS);
 
     let records = html! { a.button href=(Url::topic(name)) { "All records" } };
@@ -109,14 +112,18 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
             (parts::key_form(&Url::store(name).join("stream"), "Open a stream by its name"))
             span.muted { "The streams of the newest events" }
         }
-        @if rows.is_empty() {
+        @if let Some(gaps) = &gaps { (gaps) }
+        @if !is_complete {
+            p.progress { "The store may have more streams than these. Open one by its name." }
+        }
+        @if rows.is_empty() && is_complete {
             (parts::empty(
                 "stores",
                 "No streams yet",
                 "The first event of a name creates its stream.",
                 &format!("quipu stream append {name} 7f3a '{{}}' --type Created"),
             ))
-        } @else {
+        } @else if !rows.is_empty() {
             (parts::table("Streams", &columns, rows))
         }
     };

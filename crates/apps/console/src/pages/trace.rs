@@ -1,4 +1,8 @@
 //! The tree of `quipu trace`, on a time axis.
+//!
+//! The text is searched as a correlation id, then as an event's id, and then as a key or a text. If
+//! a request runs out of time, the script requests the next step. `as` is the kind of search that
+//! it continues, and `next` is the topic.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,17 +11,27 @@ use std::time::Duration;
 use maud::{Markup, html};
 use quipu_client::{SearchKey, Start, framework};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::trace::{self, Event, Findings, Group, ID_BYTES_MAX, Query, Report, Stop};
+use quipu_insight::trace::{
+    self, Event, Findings, Group, ID_BYTES_MAX, Query, Remainder, Report, Stop,
+};
 use tokio::time::{Instant, timeout_at};
 
+use super::gaps::Gaps;
+use super::search::TextSearch;
 use crate::parts::{self, Tone, figure, row};
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
 use crate::{selection, shown};
 
+/// How long one request searches for ids.
 const SEARCH_TIME: Duration = Duration::from_secs(10);
 const EVENTS_MAX: usize = 500;
 const INDENT_MAX: usize = 8;
+const PROBLEMS_MAX: usize = 3;
+/// The values of the parameter `as`, in the order of the searches.
+const AS_CORRELATION_ID: &str = "correlation-id";
+const AS_EVENT_ID: &str = "event-id";
+const AS_TEXT: &str = "text";
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let id = viewer.text("id");
@@ -26,72 +40,159 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         return Err(Problem::invalid("id", format_args!("an id has 1 to {ID_BYTES_MAX} bytes")));
     }
 
-    let mut report = search(viewer, SearchKey::CorrelationId(id.clone()), deadline).await?;
-    if report.events.is_empty() {
-        // The text may be the id of an event, which leads to its trace.
-        let is_complete = report.is_complete;
-        report = search(viewer, SearchKey::EventId(id.clone()), deadline).await?;
-        report.is_complete &= is_complete;
-        if let Some(event) = report.events.first().filter(|it| it.correlation_id != id) {
-            let url = Url::trace(&event.correlation_id).keep(&viewer.query, &["from"]);
-            return Ok(Reply::Redirect(url.with(
-                "open",
-                format_args!("{}/{}@{}", event.topic, event.partition, event.offset),
-            )));
+    let mut gaps = Gaps::of_earlier_steps(viewer);
+    let mut problems = Vec::new();
+    let mut scope = Remainder {
+        first_topic: viewer.text("next"),
+        with_events: viewer.query.values("in").collect(),
+    };
+
+    for (kind, key) in remaining_keys(viewer, &id) {
+        let (mut report, rest) = search(viewer, key, std::mem::take(&mut scope), deadline).await?;
+        if let Some(event) = report.events.first()
+            && kind == AS_EVENT_ID
+            && event.correlation_id != id
+        {
+            return Ok(Reply::Redirect(trace_of(viewer, event)));
+        }
+
+        gaps.has_failed |= !report.problems.is_empty();
+        gaps.has_denied |= report.topics_denied > 0;
+        gaps.has_hidden |= report.hidden_offsets > 0;
+        problems = std::mem::take(&mut report.problems);
+        if !report.events.is_empty() || rest.is_some() {
+            let next = rest.map(|rest| {
+                let url = step_url(viewer, kind, &gaps).with("next", rest.first_topic);
+                url.with_all("in", rest.with_events)
+            });
+            let results = html! {
+                section #results data-whole data-next=[&next] {
+                    (notices(viewer, next.as_ref(), &gaps, &problems))
+                    (Box::pin(found(viewer, &report)).await)
+                }
+            };
+            return reply(&id, &results);
         }
     }
 
-    let command = format!("quipu trace {} --since all", shown::quoted(&id));
-    let body = html! {
-        (parts::header(Some(("Trace", "/search")), &id, &command, ""))
-        @if !report.is_complete {
-            (Tone::Warning.notice(incomplete(viewer, &report)))
-        }
-        @if report.events.is_empty() {
-            (super::search::in_topics(viewer, &id).await?)
-        } @else {
-            (events(viewer, &report.events).await)
-        }
-        p.progress {
-            "Searched " (shown::counted(report.partitions_searched, "partition")) "."
-            @if report.topics_denied > 0 {
-                " Left out: " (shown::counted(report.topics_denied, "topic"))
-                " that you may not read."
-            }
+    let texts = Box::pin(TextSearch::step(viewer, &id, &scope.first_topic, &mut gaps)).await?;
+    let next = texts.next(&step_url(viewer, AS_TEXT, &gaps));
+    let results = html! {
+        section #results data-next=[&next] {
+            (notices(viewer, next.as_ref(), &gaps, &problems))
+            (texts.into_markup(&gaps))
         }
     };
-    Reply::page("Trace", Refresh::Never, body)
+    reply(&id, &results)
 }
 
-async fn search(viewer: &Viewer, key: SearchKey, deadline: Instant) -> Result<Report> {
+fn reply(id: &str, results: &Markup) -> Result<Reply> {
+    let command = format!("quipu trace {} --since all", shown::quoted(id));
+    let header = parts::header(Some(("Trace", "/search")), id, &command, "");
+    Reply::page("Trace", Refresh::Never, html! { (header) (results) })
+}
+
+/// The searches for an id that earlier steps have not finished.
+fn remaining_keys(viewer: &Viewer, id: &str) -> Vec<(&'static str, SearchKey)> {
+    let correlation_id = (AS_CORRELATION_ID, SearchKey::CorrelationId(id.to_owned()));
+    let event_id = (AS_EVENT_ID, SearchKey::EventId(id.to_owned()));
+    match viewer.text("as").as_str() {
+        AS_TEXT => Vec::new(),
+        AS_EVENT_ID => vec![event_id],
+        _ => vec![correlation_id, event_id],
+    }
+}
+
+fn step_url(viewer: &Viewer, kind: &str, gaps: &Gaps) -> Url {
+    gaps.add_to(viewer.url(&["id", "from"]).with("as", kind))
+}
+
+/// The trace that an event belongs to, with the event in the side panel.
+fn trace_of(viewer: &Viewer, event: &Event) -> Url {
+    let position = format!("{}/{}@{}", event.topic, event.partition, event.offset);
+    Url::trace(&event.correlation_id).keep(&viewer.query, &["from"]).with("open", position)
+}
+
+/// Also returns what is left to search, if the deadline has passed.
+async fn search(
+    viewer: &Viewer,
+    key: SearchKey,
+    scope: Remainder,
+    deadline: Instant,
+) -> Result<(Report, Option<Remainder>)> {
     let since = selection::position::<Start>(viewer, "from")?
         .and_then(|it| it.timestamp(framework::wall()));
     let query = Query { key, since, topics: Vec::new(), limit: EVENTS_MAX };
 
-    let findings = RefCell::new(Findings::default());
-    match timeout_at(deadline, Box::pin(trace::run(&viewer.admin, &query, &findings))).await {
-        Ok(searched) => searched?,
-        Err(_) => findings.borrow_mut().stop = Some(Stop::Interrupted),
-    }
-    Ok(Report::new(&query, findings.take()))
+    let findings = RefCell::new(Findings { scope, ..Findings::default() });
+    let result = timeout_at(deadline, Box::pin(trace::run(&viewer.admin, &query, &findings))).await;
+    let findings = findings.take();
+    let is_interrupted = result.is_err() && findings.stop.is_none();
+    result.unwrap_or(Ok(()))?;
+
+    let rest = is_interrupted.then(|| findings.remainder());
+    Ok((Report::new(&query, findings), rest))
 }
 
-fn incomplete(viewer: &Viewer, report: &Report) -> Markup {
+/// States what has not been searched yet, and what is left out.
+fn notices(
+    viewer: &Viewer,
+    next: Option<&Url>,
+    gaps: &Gaps,
+    problems: &[trace::Problem],
+) -> Markup {
     html! {
-        strong { "This trace is incomplete" }
-        @if report.stopped == Some(Stop::Limit) {
-            p { "It has more than " (EVENTS_MAX) " events. The command shows more." }
-        } @else {
-            p {
-                a href=(viewer.url(&["id", "from"])) { "Search again" }
-                ", which is faster the second time, or "
-                a href=(viewer.url(&["id"]).with("from", "@-1h")) { "search only the last hour" }
-                "."
+        @if next.is_some() {
+            p.progress {
+                span.pulse {}
+                strong { "Not all topics are searched yet" }
+                button #stop .button.quiet type="button" { "Stop" }
+                a href=(viewer.url(&["id"]).with("from", "@-1h")) { "Search only the last hour" }
             }
         }
-        @for problem in report.problems.iter().take(3) {
-            p.muted { (problem.subject) ": " (problem.error) }
+        @if gaps.has_failed {
+            (Tone::Warning.notice(html! {
+                strong { "This trace is incomplete" }
+                p {
+                    "Not everything could be read. "
+                    a href=(viewer.url(&["id", "from"])) { "Search again" }
+                }
+                @for problem in problems.iter().take(PROBLEMS_MAX) {
+                    p.muted { (problem.subject) ": " (problem.error) }
+                }
+                @if problems.len() > PROBLEMS_MAX {
+                    p.muted { "And " (shown::number(problems.len() - PROBLEMS_MAX)) " more." }
+                }
+            }))
         }
+        @if gaps.has_hidden {
+            (Tone::Note.notice(html! {
+                "Left out: records that wait for "
+                a href="/transactions" { "an open transaction" }
+                "."
+            }))
+        }
+        @if gaps.has_denied {
+            (Tone::Note.notice("Left out: the topics that you may not read."))
+        }
+        @if viewer.has("from") {
+            (Tone::Note.notice(html! {
+                "Left out: older events. "
+                a href=(viewer.url(&["id"])) { "Search all time" }
+            }))
+        }
+    }
+}
+
+async fn found(viewer: &Viewer, report: &Report) -> Markup {
+    html! {
+        @if report.stopped == Some(Stop::Limit) {
+            (Tone::Warning.notice(html! {
+                strong { "This trace is incomplete" }
+                p { "It has more than " (EVENTS_MAX) " events. The command shows more." }
+            }))
+        }
+        @if !report.events.is_empty() { (events(viewer, &report.events).await) }
     }
 }
 

@@ -55,7 +55,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (parts::header(None, "Transactions", "quipu transaction list", ""))
         @if rows.is_empty() {
-            (parts::empty("groups", "No unfinished transactions", about, ""))
+            @let text = format!("{about} Those that you may see appear here.");
+            (parts::empty("groups", "No unfinished transactions", &text, ""))
         } @else {
             div.tools {
                 span.muted { (about) }

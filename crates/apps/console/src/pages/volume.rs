@@ -19,8 +19,13 @@ const LOOKUPS_IN_FLIGHT: usize = 8;
 pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let extent = selection::extent(viewer).await?;
     let now = framework::wall();
-    if extent.is_empty() || extent.ranges.len() > PARTITIONS_MAX {
+    if extent.is_empty() {
         return Ok(Reply::Part(html! {}));
+    }
+    if extent.ranges.len() > PARTITIONS_MAX {
+        return Ok(Reply::Part(html! {
+            p.muted { "There is no chart for more than " (PARTITIONS_MAX) " partitions." }
+        }));
     }
 
     let mut start = selection::position::<Start>(viewer, "from")?.and_then(|it| it.timestamp(now));
