@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the HTTP port on three nodes with TLS and logins. It needs wrk.
 
-    QUIPU_BIN=target/release/quipu python3 benches/console.py [publish] [viewers] [topics]
+    QUIPU_BIN=target/release/quipu python3 benches/console.py [publish] [viewers] [topics] [overview]
 
 Each figure is the median of the rounds, followed by the lowest and the highest.
 """
@@ -109,11 +109,16 @@ def viewers(args):
             yield "and at each other node (% of a core)", (sum(busy[1:]) - sum(idle[1:])) / 2
 
 
+def create_topics(cluster: WebCluster, count: int) -> list[str]:
+    names = [f"team-{it % 100}.events-{it}" for it in range(count)]
+    for start in range(0, len(names), 500):
+        cluster.create_topics(dict.fromkeys(names[start : start + 500], 1))
+    return names
+
+
 def topics(args):
     with WebCluster() as cluster:
-        names = [f"team-{it % 100}.events-{it}" for it in range(args.topics)]
-        for start in range(0, len(names), 500):
-            cluster.create_topics(dict.fromkeys(names[start : start + 500], 1))
+        create_topics(cluster, args.topics)
         cookie = log_in(cluster, cluster.tokens["admin"])
         with closing(cluster.connect()) as connection:
             for _ in range(4 * args.rounds):
@@ -121,11 +126,53 @@ def topics(args):
                 yield f"/topics with {args.topics:,} empty topics (ms)", 1000 * timed(connection, "/topics", cookie)
 
 
+def overview(args):
+    """The worst case: every group is behind, so each needs its trend. Only the youngest lag grows."""
+    with WebCluster() as cluster, ThreadPoolExecutor(8) as pool:
+        names = create_topics(cluster, args.topics)
+        cluster.create_topics({"orders": 1})
+        login = {"Authorization": f"Bearer {cluster.tokens['admin']}"}
+        cookie = log_in(cluster, cluster.tokens["admin"])
+
+        def abandon(groups: list[tuple[str, str]]) -> None:
+            with closing(cluster.connect()) as connection:
+                for group, topic in groups:
+                    request(connection, f"/v1/topics/{topic}/events", login, "0")
+                    request(connection, f"/v1/groups/{group}/receive?topic={topic}", login, "")
+
+        trials = [(f"trial-{it}", names[it % len(names)]) for it in range(args.groups - 1)]
+        list(pool.map(abandon, [trials[start::8] for start in range(8)]))
+        abandon([("billing", "orders")])
+
+        with closing(cluster.connect()) as connection:
+
+            def grow() -> None:
+                request(connection, "/v1/topics/orders/events", login, "0")
+                time.sleep(2)
+
+            for _ in range(60):
+                grow()
+                connection.request("GET", "/findings", headers=cookie)
+                text = connection.getresponse().read().decode()
+                if re.search(r"group billing</a>[^<]*its lag grows", text) and "not all been checked" not in text:
+                    break
+            else:
+                raise AssertionError(f"the findings are incomplete, or do not name billing: {text:.2000}")
+
+            for _ in range(4 * args.rounds):
+                grow()
+                page = timed(connection, "/", cookie)
+                findings = timed(connection, "/findings", cookie)
+                yield f"/ with {args.groups:,} groups and {args.topics:,} topics (ms)", 1000 * page
+                yield "/findings (ms)", 1000 * findings
+                yield "both, one after the other (ms)", 1000 * (page + findings)
+
+
 def main() -> None:
-    benches = {it.__name__: it for it in (publish, viewers, topics)}
+    benches = {it.__name__: it for it in (publish, viewers, topics, overview)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("benches", nargs="*", default=list(benches))
-    for name, default in {"rounds": 5, "seconds": 5, "viewers": 20, "topics": 10_000}.items():
+    for name, default in {"rounds": 5, "seconds": 5, "viewers": 20, "topics": 10_000, "groups": 1_000}.items():
         parser.add_argument(f"--{name}", type=int, default=default, help=f"default: {default}")
     args = parser.parse_args()
     if not set(args.benches) <= set(benches):
