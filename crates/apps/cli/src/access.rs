@@ -14,6 +14,7 @@ use crate::confirm::confirm;
 use crate::exit::{DENIED, Failure};
 use crate::output::list;
 use crate::{connect, output, start_point};
+use quipu_insight::access::{created_by, outlasting_token, outlasting_user, token_state};
 use quipu_insight::doctor::views::wall_ms;
 
 pub use issuers::{issuer, user_group};
@@ -102,51 +103,20 @@ async fn lock_out(
     message: &str,
 ) -> anyhow::Result<()> {
     // The tokens are listed first, because the caller may be the user that is locked out.
-    let mut remaining_tokens =
-        descendants(admin, |token| token.creator.as_deref() == Some(user)).await?;
-    remaining_tokens.retain(|token| token.user != user);
+    let remaining_tokens = outlasting_user(admin.list_tokens().await?, user);
 
     apply_change(admin, change, message).await?;
     warn_if_valid(&remaining_tokens);
     Ok(())
 }
 
-/// The selected tokens, and all that were created through them.
-async fn descendants(
-    admin: &Admin,
-    is_selected: impl Fn(&Token) -> bool,
-) -> anyhow::Result<Vec<Token>> {
-    let (mut found, mut rest): (Vec<_>, Vec<_>) =
-        admin.list_tokens().await?.into_iter().partition(is_selected);
-    let mut next = 0;
-    while let Some(id) = found.get(next).map(|it| it.id.clone()) {
-        found.extend(rest.extract_if(.., |it| it.creator_token.as_ref() == Some(&id)));
-        next += 1;
-    }
-    Ok(found)
-}
-
 /// Services may depend on the tokens that outlast their creator, so they are not revoked with it.
 fn warn_if_valid(remaining_tokens: &[Token]) {
-    for Token { id, user, .. } in
-        remaining_tokens.iter().filter(|it| !it.is_revoked && !is_expired(it))
-    {
+    for Token { id, user, .. } in remaining_tokens {
         output::note(&format!(
             "warning: it leaves a token for {user}, which stays valid: quipu token revoke {id}"
         ));
     }
-}
-
-fn created_by(token: &Token) -> String {
-    let creator = token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default();
-    match &token.creator_token {
-        Some(id) => format!("{creator} with token {id}"),
-        None => creator,
-    }
-}
-
-fn is_expired(token: &Token) -> bool {
-    token.expires_ms.is_some_and(|end| end <= wall_ms())
 }
 
 /// Runs `quipu token`.
@@ -165,19 +135,12 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
         TokenVerb::List => {
             let header = ["id", "user", "state", "created", "expires", "scopes", "created by"];
             list(global, &admin.list_tokens().await?, &header, |token| {
-                let state = if token.is_revoked {
-                    "revoked"
-                } else if is_expired(token) {
-                    "expired"
-                } else {
-                    "valid"
-                };
                 let created = time(token.created_ms);
                 let expires = expiry(token.expires_ms);
                 vec![
                     token.id.clone(),
                     token.user.clone(),
-                    state.to_owned(),
+                    token_state(token).to_owned(),
                     created,
                     expires,
                     token.scopes.join(" "),
@@ -188,8 +151,7 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
         TokenVerb::Revoke { id } => {
             // Accept a whole token too, such as one that was found in a repository.
             let id = id.strip_prefix("qt_").and_then(|rest| rest.split('_').next()).unwrap_or(&id);
-            let remaining_tokens =
-                descendants(admin, |it| it.creator_token.as_deref() == Some(id)).await?;
+            let remaining_tokens = outlasting_token(admin.list_tokens().await?, id);
             admin.revoke_token(id).await?;
             output::note(&format!("token {id} is revoked"));
             warn_if_valid(&remaining_tokens);

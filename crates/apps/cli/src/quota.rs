@@ -1,9 +1,8 @@
 //! `quipu quota`: limits on the traffic and the connections of users and tenants.
 
-use std::collections::BTreeMap;
-
 use quipu_access::{Limit, QuotaTarget};
 use quipu_client::{AccessChange, Admin, Enforcement, Quota};
+use quipu_insight::access::limits_of;
 
 use crate::args::{Global, QuotaTargetArgs, QuotaVerb};
 use crate::exit::Failure;
@@ -54,20 +53,6 @@ pub(crate) fn target_of(target: QuotaTargetArgs) -> anyhow::Result<String> {
     };
     text.parse::<QuotaTarget>().map_err(|invalid| Failure::usage(invalid.to_string()))?;
     Ok(text)
-}
-
-/// The limits that a quota sets, by name, as users write them.
-pub(crate) fn limits_of(quota: &Quota) -> BTreeMap<String, String> {
-    let limits = [
-        (Limit::Publish, quota.publish_bytes_per_second),
-        (Limit::Fetch, quota.fetch_bytes_per_second),
-        (Limit::Requests, quota.requests_per_second),
-        (Limit::Connections, quota.connections),
-    ];
-    limits
-        .into_iter()
-        .filter_map(|(limit, value)| Some((limit.name().to_owned(), limit.format(value?))))
-        .collect()
 }
 
 fn show(global: &Global, quotas: &[Quota]) -> anyhow::Result<()> {

@@ -4,6 +4,8 @@
 //! - Invariants: every call has the rights of the client that the caller passes; each step of a
 //!   search or a copy is bounded, and its tokens continue it at any node.
 
+pub mod access;
+pub mod audit;
 pub mod diff;
 pub mod doctor;
 pub mod extent;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_client::{Result, TimestampMs};
+use quipu_client::{Record, Result, TimestampMs};
 use tokio::time::Instant;
 
-use crate::decode::Decoder;
+use crate::decode::{Decoder, Resolved};
 use crate::extent::{Extent, Portion, READ_BYTES_MAX, size};
 use crate::filter::{Content, Filter};
 
@@ -58,6 +58,23 @@ pub async fn newest<R>(
     filter: &Filter,
     count: usize,
     row: impl Fn(&Content<'_>) -> R,
+) -> Result<Step<R>> {
+    let mut has_undecoded = false;
+    let select = |record: &Record, schemas: &Resolved| {
+        let content = Content::new(record, schemas);
+        has_undecoded |= filter.obstacle(&content).is_some();
+        filter.matches(&content).then(|| row(&content))
+    };
+    let step = newest_selected(extent, decoder, count, select).await?;
+    Ok(Step { has_undecoded, ..step })
+}
+
+/// Like [`newest`]. A record matches if `select` returns its row.
+pub(crate) async fn newest_selected<R>(
+    extent: &mut Extent,
+    decoder: &Decoder,
+    count: usize,
+    mut select: impl FnMut(&Record, &Resolved) -> Option<R>,
 ) -> Result<Step<R>> {
     let mut tails: BTreeMap<u32, Tail<R>> = BTreeMap::new();
     for (index, range) in &extent.ranges {
@@ -109,12 +126,9 @@ pub async fn newest<R>(
         let wanted_count = count - step.rows.len();
         tail.low_offset = range.start;
         for record in records.iter().rev() {
-            let content = Content::new(record, &schemas);
             tail.low_time = Some(record.timestamp);
-            step.has_undecoded |= filter.obstacle(&content).is_some();
-            if filter.matches(&content) {
-                let oldest =
-                    Match { offset: record.offset, time: record.timestamp, row: row(&content) };
+            if let Some(row) = select(record, &schemas) {
+                let oldest = Match { offset: record.offset, time: record.timestamp, row };
                 tail.matches.insert(0, oldest);
             }
             // Check the time after each record. The limit on bytes does not bound it, because even

@@ -67,9 +67,13 @@ pub struct AuditTailArgs {
     /// Only this principal; may end with *.
     #[arg(long, value_name = "NAME")]
     pub principal: Option<String>,
-    /// Only this permission, such as publish:fees; may end with *.
+    /// Only this permission, such as publish:fees, this action, such as delete, or this call, such
+    /// as DeleteTopic; may end with *.
     #[arg(long, value_name = "ACTION:NAME")]
     pub action: Option<String>,
+    /// Only records about this topic, group, queue, user, role or token; may end with *.
+    #[arg(long, value_name = "NAME")]
+    pub target: Option<String>,
     /// Only this kind of record; may be repeated.
     #[arg(long = "kind", value_name = "KIND", value_parser = [
         "login", "denial", "admin", "access", "publish", "read", "commit", "rewind", "node", "lost",

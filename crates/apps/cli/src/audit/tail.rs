@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::pin::pin;
 
-use quipu_audit::{ChainId, Line, Record, export};
+use quipu_audit::{ChainId, Line, export};
 use quipu_client::{Client, Error, OutOfRange, Start, TimestampMs, framework, stop_signal};
+use quipu_insight::audit::{self, Selection};
 use quipu_types::TopicName;
 
 use super::file;
@@ -15,8 +16,6 @@ use crate::args::{AuditTailArgs, Format, Global};
 use crate::exit::{FAILED, Failure};
 use crate::{connect, output, start_point};
 
-/// A table shows this many offset ranges of a record.
-const RANGES_MAX: usize = 4;
 /// This many unreadable lines are reported individually.
 const UNREADABLE_SHOWN_MAX: u64 = 10;
 
@@ -24,6 +23,14 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
     let mut tail = Tail {
         args,
         period: Period::parse(&args.period, framework::wall())?,
+        selection: Selection {
+            kinds: args.kinds.clone(),
+            principal: args.principal.clone(),
+            action: args.action.clone(),
+            target: args.target.clone(),
+            outcome: args.outcome.clone(),
+            subject: None,
+        },
         format: global.output,
         recent: BTreeMap::new(),
         is_truncated: false,
@@ -59,6 +66,7 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
 struct Tail<'a> {
     args: &'a AuditTailArgs,
     period: Period,
+    selection: Selection,
     format: Format,
     /// The most recent matching records as they will be printed, by time, chain and number.
     recent: BTreeMap<(TimestampMs, ChainId, u64), String>,
@@ -178,19 +186,16 @@ impl Tail<'_> {
     }
 
     fn has_filter(&self) -> bool {
-        let AuditTailArgs { period, principal, action, kinds, outcome, node, .. } = self.args;
-        let texts = [&period.since, &period.until, principal, action, outcome];
+        let AuditTailArgs { period, principal, action, target, kinds, outcome, node, .. } =
+            self.args;
+        let texts = [&period.since, &period.until, principal, action, target, outcome];
         texts.iter().any(|text| text.is_some()) || !kinds.is_empty() || node.is_some()
     }
 
     fn matches(&self, Line { chain, record, .. }: &Line) -> bool {
-        let AuditTailArgs { principal, action, kinds, outcome, node, .. } = self.args;
         self.period.overlaps(record)
-            && matches_pattern(principal.as_deref(), record.principal.as_deref())
-            && matches_pattern(action.as_deref(), record.action.as_deref())
-            && (kinds.is_empty() || kinds.contains(&record.kind.to_string()))
-            && outcome.as_ref().is_none_or(|outcome| *outcome == record.outcome.to_string())
-            && node.is_none_or(|node| node == chain.node.get())
+            && self.selection.matches(record)
+            && self.args.node.is_none_or(|node| node == chain.node.get())
     }
 
     fn render(&self, Line { chain, record, .. }: &Line, bytes: &[u8]) -> String {
@@ -209,15 +214,6 @@ impl Tail<'_> {
     }
 }
 
-/// Whether a value equals the pattern, or starts with the text before the pattern's final `*`.
-fn matches_pattern(pattern: Option<&str>, value: Option<&str>) -> bool {
-    let Some(pattern) = pattern else { return true };
-    value.is_some_and(|value| match pattern.strip_suffix('*') {
-        Some(prefix) => value.starts_with(prefix),
-        None => value == pattern,
-    })
-}
-
 /// The columns have fixed widths, because `--follow` prints rows one at a time.
 fn row([time, node, kind, outcome, principal, action, details]: &[String; 7]) -> String {
     let row = format!(
@@ -226,35 +222,8 @@ fn row([time, node, kind, outcome, principal, action, details]: &[String; 7]) ->
     row.trim_end().to_owned()
 }
 
-fn details(record: &Record) -> String {
-    let mut parts = Vec::new();
-    if let Some(operation) = &record.operation {
-        parts.push(operation.clone());
-    }
-    for range in record.ranges.iter().take(RANGES_MAX) {
-        let topic = record.topic.as_deref().unwrap_or("-");
-        let last = range.end.saturating_sub(1);
-        parts.push(format!("{topic}/{}@{}-{last}", range.partition, range.start));
-    }
-    if record.ranges.len() > RANGES_MAX {
-        parts.push(format!("{} more ranges", record.ranges.len() - RANGES_MAX));
-    }
-
-    let labeled = [
-        ("count", &record.count.map(|count| count.to_string())),
-        ("group", &record.group),
-        ("ticket", &record.ticket),
-        ("from", &record.address),
-        ("claiming", &record.claimed_address),
-        ("with", &record.credential.clone().filter(|credential| credential != "none")),
-    ];
-    for (label, value) in labeled {
-        if let Some(value) = value {
-            parts.push(format!("{label} {value}"));
-        }
-    }
-    if let Some(detail) = &record.detail {
-        parts.push(detail.clone());
-    }
+fn details(record: &audit::Record) -> String {
+    let mut parts = Vec::from_iter(record.operation.clone());
+    parts.extend(audit::details(record));
     parts.join("; ")
 }

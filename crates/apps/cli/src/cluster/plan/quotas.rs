@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::{AccessChange, Admin};
+use quipu_insight::access::limits_of;
 
 use super::super::topology::Topology;
 use super::{Action, Change, Plan, Planned, Step, Undeclared, deletion, differences};
-use crate::quota::limits_of;
 
 const QUOTA: &str = "quota";
 
