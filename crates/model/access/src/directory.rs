@@ -1,5 +1,6 @@
 //! The replicated state of access control: roles, users, tokens, issuers and user groups.
 
+pub(crate) mod holders;
 mod logins;
 mod review;
 

@@ -223,7 +223,7 @@ impl Grants {
     }
 
     /// Each allow rule, with the name of its role.
-    fn allow_rules(&self) -> impl Iterator<Item = (&Rule, &str)> {
+    pub(crate) fn allow_rules(&self) -> impl Iterator<Item = (&Rule, &str)> {
         self.roles.iter().flat_map(|(name, role)| role.allow.iter().map(|rule| (rule, &**name)))
     }
 

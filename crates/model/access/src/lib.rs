@@ -27,6 +27,7 @@ mod token;
 pub use action::{Action, Permission};
 pub use certificate_names::{CertificateNames, Names};
 pub use claims::Claims;
+pub use directory::holders::{Holder, Holders};
 pub use directory::{Change, Directory, User};
 pub use error::{AccessError, InvalidAccess, TOKEN_CHANGES_PER_MINUTE};
 pub use grants::{Grants, Verdict};

@@ -45,8 +45,9 @@ pub use quipu_proto::v1::access_change::Change as AccessChange;
 pub use quipu_proto::v1::{
     Alias, Approval, AuditHead, ConfigEntry, DescribeAuditResponse as AuditDescription,
     DescribeNamesResponse as Names, DiskUsage, GroupSummary as Group, Issuer,
-    PartitionChecksumResponse as PartitionChecksum, Policy, Quota, Role, SnapshotReceipt,
-    StorageFull, TestAccessResponse as Verdict, Ticket, Traffic, TransactionSummary as Transaction,
+    ListHoldersResponse as Holders, PartitionChecksumResponse as PartitionChecksum,
+    PermissionHolder, Policy, Quota, Role, SnapshotReceipt, StorageFull,
+    TestAccessResponse as Verdict, Ticket, Traffic, TransactionSummary as Transaction,
     TransactionTopic, User, UserGroup,
 };
 pub use request::{NewTopic, TopicChange};

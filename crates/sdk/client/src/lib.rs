@@ -81,11 +81,11 @@ pub use admin::search::{FoundEvent, Search, SearchKey, SearchPage};
 pub use admin::{
     AccessChange, Admin, Alias, Approval, AuditDescription, AuditHead, ClusterDescription,
     ConfigEntry, DiskUsage, FinalizedLevel, Group, GroupDescription, GroupMember, GroupOffset,
-    GroupPartition, GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, OffsetAt,
-    OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
-    ReplicaMove, Role, ScalePlan, ScaleRequest, ShardDescription, SnapshotReceipt, StorageFull,
-    Ticket, TopicChange, TopicDescription, Traffic, Transaction, TransactionTopic, User, UserGroup,
-    Verdict, summary,
+    GroupPartition, GrownTopic, Holders, Issuer, Names, NewTopic, NodeChange, NodeDescription,
+    OffsetAt, OffsetFound, PartitionChecksum, PartitionDescription, PermissionHolder, Policy,
+    Quota, ReplicaDescription, ReplicaMove, Role, ScalePlan, ScaleRequest, ShardDescription,
+    SnapshotReceipt, StorageFull, Ticket, TopicChange, TopicDescription, Traffic, Transaction,
+    TransactionTopic, User, UserGroup, Verdict, summary,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;

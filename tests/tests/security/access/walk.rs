@@ -195,6 +195,7 @@ fn of_access(others_token: &str) -> Vec<Probe> {
         guarded(&["govern"], requests::revoke(others_token)),
         guarded(&["govern"], test(OTHER)),
         open(test(""), |it| !it.is_allowed),
+        guarded(&["govern"], v1::ListHoldersRequest { permission: "inspect".into() }),
         guarded(&["govern"], v1::ListDenialsRequest {}),
         guarded(&["subscribe:__audit"], v1::DescribeAuditRequest::default()),
     ]

@@ -7,8 +7,8 @@ use quipu_types::{Enforcement, NodeId, Secret};
 use serde::Serialize;
 
 use super::{
-    AccessChange, Admin, AuditDescription, Issuer, Mode, Quota, Role, User, UserGroup, Verdict,
-    non_empty,
+    AccessChange, Admin, AuditDescription, Holders, Issuer, Mode, Quota, Role, User, UserGroup,
+    Verdict, non_empty,
 };
 use crate::call::Target;
 use crate::{Error, Result, refresh};
@@ -278,6 +278,15 @@ impl Admin {
             permission: permission.to_owned(),
         };
         self.shared.call("test a permission", request).await
+    }
+
+    /// The users and the user groups whose own roles give a permission such as `publish:fees`.
+    ///
+    /// # Errors
+    /// `DENIED` without `govern`; `INVALID_ACCESS`.
+    pub async fn list_holders(&self, permission: &str) -> Result<Holders> {
+        let request = v1::ListHoldersRequest { permission: permission.to_owned() };
+        self.shared.call("list the holders of a permission", request).await
     }
 
     /// What the live nodes have denied since they started.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quipu_access::Action::Govern;
 use quipu_access::{
-    AccessError, BUILT_IN_ROLES, Change, Claims, Creator, Directory, InvalidAccess, Issuer,
-    Permission, Principal, QuotaTarget, Rule, Token, TokenId, TokenRecord,
+    AccessError, BUILT_IN_ROLES, Change, Claims, Creator, Directory, Holders, InvalidAccess,
+    Issuer, Permission, Principal, QuotaTarget, Rule, Token, TokenId, TokenRecord,
 };
 use quipu_metadata::{MetadataError, Refusal};
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, run_blocking};
 use quipu_tls::Https;
 use quipu_types::{Enforcement, Secret};
 
@@ -314,6 +314,22 @@ impl Caller {
             is_allowed: verdict.is_allowed(),
             reason: grants.explain(verdict, permission),
         })
+    }
+
+    /// The users and the user groups whose own roles give a permission.
+    ///
+    /// # Errors
+    /// If the caller lacks `govern`.
+    pub async fn holders(
+        &self,
+        permission: Permission,
+        deadline: Deadline,
+    ) -> Result<Holders, AccessError> {
+        let directory = self.directory(deadline).await?;
+        let admins = self.gate.state.config.admins.clone();
+        let finding = run_blocking(move || directory.holders(&permission, &admins));
+        // The job is lost if the node stops, and the client then retries at another node.
+        finding.await.map_err(|_| AccessError::Unconfirmed)
     }
 
     /// What this node has denied since it started, or with `auth.client = accept` would have denied.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_access::{
-    BUILT_IN_ROLES, Change, Claims, InvalidAccess, Issuer, Permission, Principal, Role, Rule,
-    TokenId, TokenRecord,
+    BUILT_IN_ROLES, Change, Claims, Holder, InvalidAccess, Issuer, Permission, Principal, Role,
+    Rule, TokenId, TokenRecord,
 };
 use quipu_broker::caller::{AccessChangeError, Credential, IssuedToken, NewToken, TestedAccess};
 use quipu_proto::v1;
@@ -19,6 +19,7 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(who_am_i).unary(login).unary(list_access).unary(change_access);
     methods.unary(create_token).unary(list_tokens).unary(revoke_token).unary(test_access);
     methods.unary(list_denials).unary(describe_audit).unary(super::quotas::list);
+    methods.unary(list_holders);
 }
 
 async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIResponse> {
@@ -201,6 +202,23 @@ async fn test_access(
     let TestedAccess { is_allowed, reason } =
         call.caller.test_access(user, &permission, call.deadline).await?;
     Ok(v1::TestAccessResponse { is_allowed, reason, error: None })
+}
+
+async fn list_holders(
+    call: Call,
+    request: v1::ListHoldersRequest,
+) -> Handled<v1::ListHoldersResponse> {
+    let permission = request.permission.parse::<Permission>().map_err(AccessChangeError::from)?;
+    let holders = call.caller.holders(permission, call.deadline).await?;
+    Ok(v1::ListHoldersResponse {
+        users: holders.users.into_iter().map(encode_holder).collect(),
+        groups: holders.groups.into_iter().map(encode_holder).collect(),
+        error: None,
+    })
+}
+
+fn encode_holder(Holder { name, role, rule, depends_on_tenant }: Holder) -> v1::PermissionHolder {
+    v1::PermissionHolder { name, role, rule, depends_on_tenant }
 }
 
 async fn list_denials(call: Call, _: v1::ListDenialsRequest) -> Handled<v1::ListDenialsResponse> {
