@@ -4,6 +4,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::AccessChange::{DisableUser, EnableUser};
 use quipu_proto::v1;
 use serde_json::json;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ async fn no_credential_and_no_deletion_widens_access() -> Result<()> {
     let site = Site::start(1, &[]).await?;
     cases! {
         site;
-        a_browser_token_cannot_create_tokens_or_change_access
+        a_browser_token_grants_nothing_and_locks_out_no_administrator
         a_token_for_the_caller_ends_with_its_credential
         an_id_token_and_a_missing_groups_claim_escape_no_deny_rule
         an_issuer_is_refreshed_suspended_and_deleted_without_widening_access
@@ -30,7 +31,7 @@ async fn no_credential_and_no_deletion_widens_access() -> Result<()> {
     Ok(())
 }
 
-async fn a_browser_token_cannot_create_tokens_or_change_access(site: &Site) -> Result<()> {
+async fn a_browser_token_grants_nothing_and_locks_out_no_administrator(site: &Site) -> Result<()> {
     site.change(user("desk", &[])).await?;
     let login = site.as_admin(1).await?.call(v1::LoginRequest {}).await?;
     let browser = site.with_token(1, &login.secret).await?;
@@ -38,8 +39,23 @@ async fn a_browser_token_cannot_create_tokens_or_change_access(site: &Site) -> R
         denied(browser.call(requests::new_token(name)).await, "govern")?;
     }
     denied(browser.call(requests::change(vec![user("thief", &["admin"])])).await, "govern")?;
-    let other = site.token("desk").await?;
-    denied(browser.call(requests::revoke(super::token_id(&other)?)).await, "govern")?;
+
+    site.change(user("deputy", &["admin"])).await?;
+    for name in ["admin", "deputy"] {
+        let token = site.token(name).await?;
+        denied(browser.call(requests::revoke(super::token_id(&token)?)).await, "govern")?;
+        denied(browser.call(requests::change(vec![DisableUser(name.into())])).await, "govern")?;
+    }
+
+    let leaked = site.token("desk").await?;
+    browser.call(requests::revoke(super::token_id(&leaked)?)).await?;
+    let disable = || DisableUser("desk".into());
+    browser.call(requests::change(vec![disable()])).await?;
+    for changes in [vec![EnableUser("desk".into())], vec![disable(), user("thief", &["admin"])]] {
+        denied(browser.call(requests::change(changes)).await, "govern")?;
+    }
+    site.change(EnableUser("desk".into())).await?;
+
     browser.call(v1::ListAccessRequest {}).await?;
     browser.call(requests::revoke(&login.token.context("no token")?.id)).await?;
     Ok(())

@@ -114,7 +114,7 @@ impl Caller {
             .dry_run(is_validate_only);
         self.audited(call, async {
             let directory = self.directory(deadline).await?;
-            self.deny_browser_token()?;
+            self.limit_browser_token(&changes, &directory)?;
 
             for change in &changes {
                 check_deleted_exists(change, &directory)?;
@@ -266,11 +266,12 @@ impl Caller {
             let is_browser_token = token.parent.is_some();
             token.user == *self.principal() && (uses_certificate_or_this_token || is_browser_token)
         });
+        let changes = vec![Change::RevokeToken(id)];
         if !may_revoke_as_owner {
             self.rights()?.check(Govern, CLUSTER)?;
-            self.deny_browser_token()?;
+            self.limit_browser_token(&changes, &directory)?;
         }
-        self.change_tokens("RevokeToken", vec![Change::RevokeToken(id)], deadline).await
+        self.change_tokens("RevokeToken", changes, deadline).await
     }
 
     /// Whether the rules give a permission to a user whose JWT has these claims, and why. With `None`,

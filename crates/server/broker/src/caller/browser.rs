@@ -84,6 +84,25 @@ impl Caller {
         }
     }
 
+    /// Fails if the caller uses a browser token, unless the changes only take access away, and not
+    /// from an administrator. Source: docs/adr/2027-01-02-audit-and-access-in-the-console.md.
+    pub(super) fn limit_browser_token(
+        &self,
+        changes: &[Change],
+        directory: &Directory,
+    ) -> Result<(), AccessError> {
+        let admins = &self.gate.state.config.admins;
+        let is_allowed = match changes {
+            [Change::SetDisabled(user, true)] => !directory.may_govern(user, admins),
+            // The owner of a browser token can log in again.
+            [Change::RevokeToken(id)] => directory.tokens.get(id).is_some_and(|token| {
+                token.parent.is_some() || !directory.may_govern(&token.user, admins)
+            }),
+            _ => false,
+        };
+        if is_allowed { Ok(()) } else { self.deny_browser_token() }
+    }
+
     /// Fails if the caller uses a browser token. Call it before creating tokens or changing access,
     /// by which the thief of a browser token could keep access after that token has ended.
     pub(super) fn deny_browser_token(&self) -> Result<(), AccessError> {
@@ -93,7 +112,8 @@ impl Caller {
         }
 
         let permission = Permission { action: Action::Govern, name: String::new() };
-        let reason = "a browser token cannot create tokens or change access, even with govern: use \
+        let reason = "a browser token cannot create tokens or change access, even with govern, \
+                      except to lock out a user that cannot be an administrator: use \
                       a certificate, an API token or a JWT";
         self.record_denial(&permission, Verdict::NoRule, reason);
         Err(AccessError::Denied {
