@@ -140,6 +140,7 @@ class Scene(WebCluster):
 
     def populate(self) -> None:
         self.feed_token = self.token("feed", "publish:*", "describe:*")
+        self.quipu("quota", "set", "--user=victor", "--fetch=50MiB/s", "--connections=100")
         self.create_topics(PARTITIONS)
         for fields in (PAYMENT, [*PAYMENT, METHOD]):
             schema = {"type": "record", "name": "Payment", "doc": "A permit fee was paid.", "fields": fields}

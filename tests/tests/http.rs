@@ -1,5 +1,6 @@
 //! The HTTP API and the console, with `curl` as the client.
 
+mod access;
 mod api;
 mod bad_input;
 mod changes;

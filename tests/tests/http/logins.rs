@@ -6,6 +6,10 @@ use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
 use quipu_testkit::until;
 use serde_json::{Value, json};
 
+use super::access::{
+    a_browser_shows_access_and_takes_it_away, a_section_is_offered_only_with_its_permission,
+    the_audit_log_names_the_author_of_each_change,
+};
 use super::curl::{Response, encoded, parameter};
 use super::streams::Events;
 use super::walk::{all_are, every_route_shows_only_what_its_viewer_may_see, walk};
@@ -46,6 +50,9 @@ async fn every_request_has_the_rights_of_its_login() -> Result<()> {
         the_provider_logs_in
         a_principal_may_use_ten_credentials_concurrently
         publishing_with_the_schema_of_a_topic_needs_no_further_rule
+        the_audit_log_names_the_author_of_each_change
+        a_section_is_offered_only_with_its_permission
+        a_browser_shows_access_and_takes_it_away
         every_route_shows_only_what_its_viewer_may_see
     }
     site.end();
@@ -69,7 +76,8 @@ async fn no_request_gets_the_rights_of_the_certificate_of_the_node() -> Result<(
         curl.bearer("wrong").post(path, "token=wrong").await?.is(401, "")?;
     }
     site.set_rules("clerk", &[], &[]).await?;
-    curl.bearer(&site.token("clerk").await?).get("/topics").await?.is(200, "clerk")?;
+    let page = curl.bearer(&site.token("clerk").await?).get("/topics").await?.is(200, "clerk")?;
+    ensure!(!page.body.contains("\"/access\""), "govern is enforced in this mode too: {page}");
     site.end();
     Ok(())
 }
@@ -80,7 +88,7 @@ pub(super) fn at(site: &Site, node: u64) -> Curl {
 }
 
 /// The first cookie of a response as `NAME=VALUE`, if its attributes protect it.
-fn cookie(response: &Response) -> Result<String> {
+pub(super) fn cookie(response: &Response) -> Result<String> {
     let parts = Vec::from_iter(response.header("set-cookie").split("; "));
     let is_protected =
         ["HttpOnly", "SameSite=Lax", "Secure", "Path=/"].iter().all(|it| parts.contains(it));

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::queue::NewQueue;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
-use quipu_client::{Client, NewRecord, NewTopic};
+use quipu_client::{AccessChange, Client, NewRecord, NewTopic, Role, User};
 use quipu_testkit::read_all;
 use serde_json::json;
 
@@ -33,6 +33,7 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
     client.publish(quipu_events::add_envelope(record, HOSTILE, HOSTILE)?).await?;
     client.admin().commit_offsets(&format!("{tenant}.{HOSTILE}"), [(&topic, 0, 0)]).await?;
     client.queues().declare(NewQueue::new(&topic, format!("{tenant}.{HOSTILE}"))).await?;
+    add_clerk(client, tenant).await?;
     let store = format!("{tenant}.stays");
     client.admin().create_topic(NewTopic::store(&store).partitions(1)).await?;
     let event = NewRecord::new(&*store, json!([secret]).to_string()).key(HOSTILE);
@@ -46,6 +47,16 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
     let schema =
         NewSchema::new(format!("{topic}-value"), SchemaSource::new(SchemaFormat::Json, &schema));
     Ok(client.schemas().register(schema).await.map(drop)?)
+}
+
+/// Creates the user and the role `TENANT.clerk`.
+async fn add_clerk(client: &Client, tenant: &str) -> Result<()> {
+    let name = format!("{tenant}.clerk");
+    let allow = vec![format!("join:{tenant}-secret{HOSTILE}"), "subscribe:*".to_owned()];
+    let role = Role { name: name.clone(), allow, ..Role::default() };
+    let user = User { name: name.clone(), roles: vec![name], is_disabled: false };
+    let changes = vec![AccessChange::SetRole(role), AccessChange::SetUser(user)];
+    Ok(client.admin().change_access(changes).await?)
 }
 
 /// Requests each route of a method for a tenant's data, with the fields of a confirmed change.
@@ -65,6 +76,12 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
             Some("stream" | "instance" | "send" | "send-all") => {
                 format!("key={hostile}&verb=cancel")
             }
+            Some("history") => format!("key={hostile}&topic={topic}"),
+            Some("audit") => format!("target={tenant}.*"),
+            Some("user" | "disable") => format!("user={tenant}.clerk&add={hostile}"),
+            Some("role") => format!("role={tenant}.clerk&allow={hostile}"),
+            Some("test") => format!("user={tenant}.clerk&permission=join:{hostile}"),
+            Some("revoke") => format!("id={hostile}"),
             Some("search") => "q=.".to_owned(),
             _ => format!("at={topic}/0@1&id=C-1&col={hostile}&subject={topic}-value&topic={topic}"),
         };
@@ -137,6 +154,7 @@ async fn an_operator_sends_only_its_own_verbs(site: &Site) -> Result<()> {
         oncall.post(path, &preview.form(path)).await?.is(status, text)?;
     }
 
+    oncall.get(&format!("/flows/north/history?key={key}")).await?.is(200, "Request oncall")?;
     let page = oncall.get(&format!("/flows/north/instance?key={key}")).await?;
     let needs = |verb: &str| page.body.contains(&format!("request:flow.north.events/{verb}"));
     ensure!(needs("terminate") && !needs("cancel"), "{page}");
@@ -173,6 +191,8 @@ pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) 
     user("newcomer").await?.get("/").await?.is(200, "You have no roles")?;
     viewer.get("/topics/south.fees").await?.is(200, "subscribe:south.fees")?;
     ensure!(read_all(&site.client, "south.fees").await?.len() == 2);
+    let users = site.client.admin().list_access().await?.users;
+    ensure!(users.iter().any(|it| it.name == "south.clerk" && !it.is_disabled));
     let topics = quipu(site, "topic list -o json").await?;
     ensure!(!topics.contains("south.new") && !topics.contains("\"5h\""));
     let log = site.secured.cluster.nodes()[0].log();

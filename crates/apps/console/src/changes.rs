@@ -1,6 +1,7 @@
 //! Changes. Each is a form, then a preview, then the result. The preview's form carries what it has
 //! shown, and the change acts on exactly that.
 
+pub(crate) mod access;
 pub(crate) mod dead_letters;
 pub(crate) mod flows;
 pub(crate) mod groups;

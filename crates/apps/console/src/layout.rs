@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use futures::future::join3;
 use maud::{DOCTYPE, Markup, html};
 use quipu_client::{Enforcement, Identity};
 use quipu_gateway::Problem;
@@ -10,10 +11,10 @@ use crate::Console;
 use crate::assets::{self, icon};
 use crate::badge::Badge;
 use crate::parts::{self, Tone};
-use crate::viewer::{Page, Refresh, Viewer};
+use crate::viewer::{GOVERN, Page, READ_AUDIT, Refresh, Viewer};
 
 /// The label, the path and the icon of each section.
-const SECTIONS: [(&str, &str, &str); 10] = [
+const SECTIONS: [(&str, &str, &str); 12] = [
     ("Overview", "/", "overview"),
     ("Topics", "/topics", "topics"),
     ("Groups", "/groups", "groups"),
@@ -24,6 +25,8 @@ const SECTIONS: [(&str, &str, &str); 10] = [
     ("Map", "/map", "map"),
     ("Schemas", "/schemas", "schemas"),
     ("Nodes", "/nodes", "nodes"),
+    ("Audit", "/audit", "audit"),
+    ("Access", "/access", "lock"),
 ];
 
 /// The attributes whose values are URLs.
@@ -144,10 +147,17 @@ fn enforcement_status(console: &Console, enforcement: Enforcement) -> Markup {
 
 pub(crate) async fn page(console: &Console, viewer: &Viewer, page: &Page) -> Markup {
     let identity = &viewer.session.identity;
-    let may_inspect = viewer.session.may("inspect").await;
+    let session = &viewer.session;
+    let (may_inspect, may_audit, may_govern) =
+        Box::pin(join3(session.may("inspect"), session.may(READ_AUDIT), session.may(GOVERN))).await;
     let section = viewer.path.split('/').nth(1).unwrap_or_default();
 
-    let sections = SECTIONS.iter().filter(|(_, path, _)| may_inspect || *path != "/nodes");
+    let sections = SECTIONS.iter().filter(|(_, path, _)| match *path {
+        "/nodes" => may_inspect,
+        "/audit" => may_audit,
+        "/access" => may_govern,
+        _ => true,
+    });
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
         nav #sections .sidebar popover aria-label="Sections" {

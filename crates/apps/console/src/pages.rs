@@ -1,5 +1,7 @@
 //! The pages that only read.
 
+pub(crate) mod access;
+pub(crate) mod audit;
 pub(crate) mod dead_letters;
 pub(crate) mod findings;
 pub(crate) mod flows;

@@ -297,6 +297,41 @@ pub(crate) fn key_form(page: &Url, label: &str) -> Markup {
     }
 }
 
+/// A field of a `form.criteria`, with the value of its parameter.
+pub(crate) fn word_field(viewer: &Viewer, label: &str, name: &str, example: &str) -> Markup {
+    html! {
+        label {
+            (label)
+            input
+                name=(name)
+                value=(viewer.text(name))
+                placeholder=(example)
+                autocapitalize="none"
+                spellcheck="false";
+        }
+    }
+}
+
+/// A menu of a `form.criteria`. Each option is a value and its label.
+pub(crate) fn choice<'o>(
+    viewer: &Viewer,
+    label: &str,
+    name: &str,
+    options: impl IntoIterator<Item = (&'o str, &'o str)>,
+) -> Markup {
+    let chosen = viewer.text(name);
+    html! {
+        label {
+            (label)
+            select name=(name) {
+                @for (value, text) in options {
+                    option value=(value) selected[chosen == value] { (text) }
+                }
+            }
+        }
+    }
+}
+
 /// The predicate of [`name_filter`].
 pub(crate) fn name_predicate(viewer: &Viewer) -> impl Fn(&str) -> bool {
     let wanted = viewer.text("q").trim().to_lowercase();
@@ -306,7 +341,7 @@ pub(crate) fn name_predicate(viewer: &Viewer) -> impl Fn(&str) -> bool {
 /// Keeps the items of the requested page, and returns the links to its neighbours.
 pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
     let total = items.len();
-    let url = viewer.url(&["q", "sort", "topic", "range", "state", "from"]);
+    let url = viewer.url(&["q", "sort", "key", "user", "topic", "range", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
 

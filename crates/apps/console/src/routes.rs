@@ -50,12 +50,28 @@ const PAGES: &[(&str, Handler)] = &[
     ("/schemas", |it| Box::pin(pages::schemas::list(it))),
     ("/schemas/{subject}", |it| Box::pin(pages::schemas::subject(it))),
     ("/nodes", |it| Box::pin(pages::nodes::page(it))),
+    ("/audit", |it| Box::pin(pages::audit::page(it))),
+    ("/topics/{topic}/history", |it| Box::pin(pages::audit::history::topic(it))),
+    ("/groups/{group}/history", |it| Box::pin(pages::audit::history::group(it))),
+    ("/queues/{queue}/history", |it| Box::pin(pages::audit::history::queue(it))),
+    ("/flows/{flow}/history", |it| Box::pin(pages::instance::history::page(it))),
+    ("/access", |it| Box::pin(pages::access::users::list(it))),
+    ("/access/user", |it| Box::pin(pages::access::users::page(it))),
+    ("/access/roles", |it| Box::pin(pages::access::roles::list(it))),
+    ("/access/role", |it| Box::pin(pages::access::roles::page(it))),
+    ("/access/tokens", |it| Box::pin(pages::access::tokens::list(it))),
+    ("/access/quotas", |it| Box::pin(pages::access::quotas::list(it))),
+    ("/access/denials", |it| Box::pin(pages::access::verdicts::denials(it))),
+    ("/access/test", |it| Box::pin(pages::access::verdicts::test(it))),
+    ("/topics/{topic}/access", |it| Box::pin(pages::access::verdicts::topic(it))),
     ("/trace", |it| Box::pin(pages::trace::page(it))),
     ("/map", |it| Box::pin(pages::map::page(it))),
 ];
 
 /// The routes of changes. GET shows the form or the preview, and POST submits it.
 const CHANGES: &[(&str, Handler)] = &[
+    ("/access/disable", |it| Box::pin(changes::access::disable(it))),
+    ("/access/revoke", |it| Box::pin(changes::access::revoke(it))),
     ("/create-topic", |it| Box::pin(changes::topics::create(it))),
     ("/topics/{topic}/alter", |it| Box::pin(changes::topics::alter(it))),
     ("/topics/{topic}/delete", |it| Box::pin(changes::topics::delete(it))),

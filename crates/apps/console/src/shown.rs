@@ -85,6 +85,18 @@ pub(crate) fn if_known(is_known: bool, value: String) -> Markup {
     }
 }
 
+/// ` --NAME=VALUE` for each value. With `=`, a value that starts with `-` is not read as a flag.
+pub(crate) fn flags(name: &str, values: impl IntoIterator<Item: AsRef<str>>) -> String {
+    let flags = values.into_iter().map(|value| format!(" --{name}={}", quoted(value.as_ref())));
+    flags.collect()
+}
+
+/// The last word of a command, such that neither the shell nor `quipu` interprets it.
+pub(crate) fn operand(name: &str) -> String {
+    let separator = if name.starts_with('-') { "-- " } else { "" };
+    format!("{separator}{}", quoted(name))
+}
+
 pub(crate) fn link(url: &Url, name: &str) -> Markup {
     html! { a.name href=(url) { (name) } }
 }

@@ -7,11 +7,15 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use maud::{Markup, html};
-use quipu_client::{Admin, Client};
-use quipu_gateway::{Query, Result, Session};
+use quipu_client::{Admin, Client, ErrorCode};
+use quipu_gateway::{Problem, Query, Result, Session};
 
 use crate::badge::Badge;
 use crate::url::Url;
+
+/// The permissions for the sections Audit and Access.
+pub(crate) const READ_AUDIT: &str = "subscribe:__audit";
+pub(crate) const GOVERN: &str = "govern";
 
 /// An authenticated request for a page.
 pub(crate) struct Viewer {
@@ -106,6 +110,12 @@ impl Viewer {
         self.query.values(name).next().unwrap_or_default()
     }
 
+    /// A parameter without the spaces around it, unless that leaves nothing.
+    pub(crate) fn word(&self, name: &str) -> Option<String> {
+        let word = self.text(name).trim().to_owned();
+        if word.is_empty() { None } else { Some(word) }
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
         !self.text(name).is_empty()
     }
@@ -113,6 +123,14 @@ impl Viewer {
     /// Parses a parameter. A form sends an empty one for a field that was not filled in.
     pub(crate) fn get<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>> {
         if self.has(name) { self.query.one(name) } else { Ok(None) }
+    }
+
+    /// Names the permission that a page needs, if the viewer lacks it. The nodes enforce it.
+    pub(crate) async fn require(&self, permission: &str) -> Result<()> {
+        if self.session.may(permission).await {
+            return Ok(());
+        }
+        Err(Problem::new(ErrorCode::Denied, format!("this page needs the permission {permission}")))
     }
 
     /// This page with only the named parameters.

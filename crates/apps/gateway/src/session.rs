@@ -71,7 +71,12 @@ impl Session {
     /// Whether the caller has a permission such as `publish:fees`, according to a cache that may be
     /// a few seconds old. The result is only advice: the nodes enforce permissions.
     pub async fn may(&self, permission: &str) -> bool {
-        if self.identity.enforcement != Enforcement::Require {
+        let is_enforced = match self.identity.enforcement {
+            Enforcement::Off => false,
+            Enforcement::Accept => matches!(permission, "govern" | "backup"),
+            Enforcement::Require => true,
+        };
+        if !is_enforced {
             return true;
         }
 

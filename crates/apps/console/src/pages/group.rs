@@ -72,6 +72,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(Some(("Groups", "/groups")), name, &command, buttons))
+        (super::audit::tabs(viewer, &url).await)
         (parts::incomplete_notice(&summary))
         @if let Some(worst) = worst {
             @if let Some(delay) = transactions::as_cause(viewer, worst).await {

@@ -1,6 +1,7 @@
 //! One instance of a flow: why it failed or waits, and its steps on a time axis.
 
 mod attempts;
+pub(crate) mod history;
 mod requests;
 
 use maud::{Markup, html};
@@ -67,6 +68,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(Some((flow.name(), &parent.to_string())), key, &command, buttons))
+        (history::tabs(viewer, key))
         (reason(&instance))
         div.figures.compact {
             (figure("State", status(*state), pivot))

@@ -142,6 +142,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(Some(("Queues", "/queues")), name, &command, buttons))
+        (super::audit::tabs(viewer, &Url::new("/queues").join(name)).await)
         @if let Some(gap) = queue.gap() {
             (Tone::Warning.notice(parts::sentence(&gap)))
         }

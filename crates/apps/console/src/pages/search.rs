@@ -16,9 +16,20 @@ use crate::parts::{self, Tone, row};
 use crate::selection::Position;
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Refresh, Reply, Viewer};
+use crate::viewer::{GOVERN, READ_AUDIT, Refresh, Reply, Viewer};
 
 const SUGGESTIONS: usize = 8;
+/// The pages that the search finds: a name, the permission, the icon and the path.
+const PAGES: [(&str, &str, &str, &str); 8] = [
+    ("audit", READ_AUDIT, "audit", "/audit"),
+    ("__audit", READ_AUDIT, "audit", "/audit?show=all"),
+    ("access", GOVERN, "lock", "/access"),
+    ("users", GOVERN, "lock", "/access"),
+    ("roles", GOVERN, "lock", "/access/roles"),
+    ("tokens", GOVERN, "lock", "/access/tokens"),
+    ("quotas", GOVERN, "lock", "/access/quotas"),
+    ("denials", GOVERN, "lock", "/access/denials"),
+];
 /// How long one request searches the records of topics for a text.
 const SCAN_TIME: Duration = Duration::from_secs(3);
 
@@ -116,6 +127,11 @@ async fn find_names(viewer: &Viewer, summary: &Summary) -> Result<Vec<Hit>> {
             hits.insert((hit.name.clone(), hit.kind.clone()), hit);
         }
     };
+    for (name, permission, icon_name, path) in PAGES {
+        if is_wanted(name) && viewer.session.may(permission).await {
+            add(name, "page", icon_name, &|_| Url::new(path));
+        }
+    }
     for name in summary.topics.keys() {
         add(name, "topic", "topics", &Url::topic);
     }

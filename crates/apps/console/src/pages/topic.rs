@@ -10,7 +10,7 @@ use quipu_insight::text;
 use crate::history::{self, Subject};
 use crate::parts::{self, Tab, Tone, figure, row};
 use crate::url::Url;
-use crate::viewer::{Refresh, Reply, Style, Viewer};
+use crate::viewer::{GOVERN, READ_AUDIT, Refresh, Reply, Style, Viewer};
 use crate::{chart, selection, shown};
 
 async fn summary(viewer: &Viewer) -> Result<Summary> {
@@ -48,14 +48,20 @@ async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &S
         (viewer.button("Publish", Style::Primary, &publish, &[format!("publish:{name}")]).await)
     };
 
-    let tabs = [
+    let mut tabs = vec![
         ("Records", url.clone()),
         ("Groups", url.join("groups")),
         ("Queues", url.join("queues")),
         ("Partitions", url.join("partitions")),
         ("Settings", url.join("settings")),
-    ]
-    .map(|(label, url)| {
+    ];
+    if viewer.session.may(GOVERN).await {
+        tabs.push(("Access", url.join("access")));
+    }
+    if viewer.session.may(READ_AUDIT).await {
+        tabs.push(("History", url.join("history")));
+    }
+    let tabs = tabs.into_iter().map(|(label, url)| {
         let is_current = url.to_string() == viewer.path;
         Tab { label: html! { (label) }, url, is_current }
     });

@@ -1,0 +1,267 @@
+//! The audit log, newest first. As on the page of records, a response has one step of the search,
+//! and the script requests the next.
+
+pub(crate) mod history;
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use quipu_client::{End, Start, TimestampMs};
+use quipu_gateway::{Problem, Result};
+use quipu_insight::audit::{self, Found, Kind, Outcome, Record, Selection};
+use quipu_insight::extent::{Cursor, Extent};
+use quipu_types::TopicName;
+
+use crate::parts::{self, ROWS, Tab, Tone, row};
+use crate::url::Url;
+use crate::viewer::{READ_AUDIT, Refresh, Reply, Viewer};
+use crate::{selection, shown};
+
+/// The parameters that stay from step to step.
+const VIEW: [&str; 8] =
+    ["show", "principal", "action", "target", "outcome", "from", "until", "topic"];
+/// The values of the parameter `show`, each with its label and its kinds of record.
+const KINDS: [(&str, &str, &[&str]); 5] = [
+    ("", "Changes and denials", &["admin", "access", "rewind", "denial"]),
+    ("access", "Changes of access", &["access"]),
+    ("logins", "Logins", &["login"]),
+    ("traffic", "Reads and writes", &["publish", "read", "commit"]),
+    ("all", "Everything", &[]),
+];
+const OUTCOMES: [(&str, &str); 5] =
+    [("", "Any"), ("ok", "OK"), ("denied", "Denied"), ("failed", "Failed"), ("unknown", "Unknown")];
+const COLUMNS: [&str; 6] = [
+    "Action|lines",
+    "Target|lines mono",
+    "Principal|lines mono",
+    "Outcome|m",
+    "Time|time mono",
+    "Details|lines muted third wide",
+];
+/// The side panel has the rest.
+const DETAIL_CHARS: usize = 160;
+
+/// What the steps of one page have searched.
+struct Progress {
+    rest: Extent,
+    searched: u64,
+    found: usize,
+    reached: Option<TimestampMs>,
+}
+
+pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
+    let show = viewer.text("show");
+    let Some((_, _, kinds)) = KINDS.iter().find(|(value, ..)| *value == show) else {
+        return Err(Problem::invalid("show", "use access, logins, traffic or all"));
+    };
+    let wanted = Selection {
+        kinds: kinds.iter().map(ToString::to_string).collect(),
+        principal: viewer.word("principal"),
+        action: viewer.word("action"),
+        target: viewer.word("target"),
+        outcome: viewer.word("outcome"),
+        subject: None,
+    };
+
+    let head = html! {
+        (parts::header(None, "Audit", &command(viewer, &wanted), ""))
+        form.criteria action=(viewer.path) {
+            (parts::choice(viewer, "Show", "show", KINDS.map(|(value, label, _)| (value, label))))
+            (parts::choice(viewer, "Outcome", "outcome", OUTCOMES))
+            (parts::word_field(viewer, "Principal", "principal", "ana or corp/*"))
+            (parts::word_field(viewer, "Action", "action", "delete"))
+            (parts::word_field(viewer, "Target", "target", "fees or court.*"))
+            (parts::word_field(viewer, "From", "from", "-2h"))
+            (parts::word_field(viewer, "Until", "until", "2026-01-01T09:00Z"))
+            button.button { "Filter" }
+        }
+    };
+    reply(viewer, "Audit", &head, &wanted).await
+}
+
+/// The tabs of a group or a queue, for a viewer that may read its history.
+pub(super) async fn tabs(viewer: &Viewer, page: &Url) -> Markup {
+    if !viewer.session.may(READ_AUDIT).await {
+        return html! {};
+    }
+    let is_history = viewer.path.split('/').nth(3) == Some("history");
+    let tab = |label: &str, url: Url, is_current| Tab {
+        label: html! { (label) },
+        url: url.keep(&viewer.query, &["topic"]),
+        is_current,
+    };
+    let state = tab("State", page.clone(), !is_history);
+    parts::tabs("Views", [state, tab("History", page.join("history"), is_history)])
+}
+
+fn command(viewer: &Viewer, wanted: &Selection) -> String {
+    let time = |name: &str| {
+        let text = viewer.word(name)?;
+        Some(text.trim_start_matches(['@', '-']).to_owned())
+    };
+    let flags = [
+        shown::flags("principal", &wanted.principal),
+        shown::flags("action", &wanted.action),
+        shown::flags("target", &wanted.target),
+        shown::flags("outcome", &wanted.outcome),
+        shown::flags("since", time("from")),
+        shown::flags("until", time("until")),
+        shown::flags("kind", &wanted.kinds),
+    ];
+    format!("quipu audit tail{}", flags.concat())
+}
+
+fn is_continued(viewer: &Viewer) -> bool {
+    viewer.has("searched")
+}
+
+/// A page with the first step of a search, or a later step alone.
+async fn reply(viewer: &Viewer, title: &str, head: &Markup, wanted: &Selection) -> Result<Reply> {
+    viewer.require(READ_AUDIT).await?;
+    let results = Box::pin(step(viewer, wanted)).await;
+    if is_continued(viewer) {
+        return results.map(Reply::Part);
+    }
+
+    let is_enabled = viewer.admin.describe_audit().await?.is_enabled;
+    let body = html! {
+        (head)
+        @if !is_enabled {
+            (Tone::Note.notice(parts::sentence(
+                "the responding node does not record what callers do: see `audit.enabled`.",
+            )))
+        }
+        (results.unwrap_or_else(|problem| parts::problem(&problem)))
+    };
+    Reply::page(title, Refresh::Never, body)
+}
+
+async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Markup> {
+    let from = selection::position::<Start>(viewer, "from")?.unwrap_or(Start::Earliest);
+    let until = selection::position::<End>(viewer, "until")?.unwrap_or(End::Latest);
+    let mut rest = match Extent::of(viewer.client(), TopicName::AUDIT, &[]).await {
+        Err(error) if error.is_not_found() && !is_continued(viewer) => {
+            let text = "A cluster with logins records who changes, publishes and reads what.";
+            return Ok(parts::empty("audit", "No audit log yet", text, ""));
+        }
+        extent => extent?,
+    };
+    rest.narrow(from, until).await?;
+    if let Some(before) = viewer.get::<Cursor>("before")? {
+        rest.end_at(&before)?;
+    }
+
+    let offsets = rest.len();
+    let found = viewer.get::<usize>("found")?.unwrap_or(0).min(ROWS);
+    let searched = viewer.get::<u64>("searched")?.unwrap_or(0);
+    let mut step = wanted.newest(&mut rest, &viewer.session.decoder, ROWS - found).await?;
+
+    // A node sends records again if it does not know whether they were stored.
+    let mut seen = BTreeSet::new();
+    step.rows.retain(|it| match &it.line {
+        Ok(line) => seen.insert((line.chain, line.seq)),
+        Err(_) => true,
+    });
+    let progress = Progress {
+        searched: searched.saturating_add(offsets - rest.len()),
+        found: found + step.rows.len(),
+        reached: step.reached,
+        rest,
+    };
+    Ok(results(viewer, &progress, &step.rows))
+}
+
+fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Markup {
+    let Progress { rest, searched, found, reached } = progress;
+    let page = viewer.url(&VIEW);
+    let older = page.with("before", rest.ends());
+    let is_searching = *found < ROWS && !rest.is_empty();
+    let next = is_searching.then(|| older.with("searched", searched).with("found", found));
+    let start = if viewer.has("from") { "the period" } else { "the retained log" };
+
+    html! {
+        section #results data-next=[next] {
+            p.progress {
+                @if is_searching {
+                    span.pulse {}
+                }
+                span {
+                    (shown::number(found)) " found in " (shown::counted(searched, "audit record"))
+                    @if rest.is_empty() {
+                        ", back to the start of " (start)
+                    } @else {
+                        @if let Some(time) = reached { ", back to " (shown::time(*time)) }
+                        "; " (shown::counted(rest.len(), "older record")) " not searched yet"
+                    }
+                }
+                @if is_searching {
+                    button #stop .button.quiet type="button" { "Stop" }
+                }
+                a.end href=(page) { "Newest" }
+            }
+            @if *found > 0 {
+                (parts::table("Audit records", &COLUMNS, rows.iter().map(cells)))
+            }
+            @if !is_searching && !rest.is_empty() {
+                div.pager {
+                    a.button rel="next" href=(older) { "Older records" }
+                }
+            }
+            p.progress {
+                "Records arrive with a delay. A node that is down sends its last ones when it "
+                "returns."
+            }
+        }
+    }
+}
+
+fn cells(found: &Found) -> Vec<Markup> {
+    let link = |label: &str| shown::record(TopicName::AUDIT, found.partition, found.offset, label);
+    let record = match &found.line {
+        Ok(line) => &line.record,
+        Err(error) => {
+            let why = parts::sentence(&format!("{error}: run `quipu audit verify`"));
+            return row![link("unreadable"), "", "", Tone::Broken.status("Unknown"), "", why];
+        }
+    };
+
+    let mut details = audit::details(record);
+    if record.detail.is_some() {
+        // The arguments come first, because the text is cut.
+        details.rotate_right(1);
+    }
+    row![
+        link(&action(record)),
+        shown::cut(target(record), DETAIL_CHARS),
+        record.principal.as_deref().unwrap_or_default(),
+        outcome(record.outcome),
+        shown::time(record.time),
+        shown::cut(&details.join("; "), DETAIL_CHARS),
+    ]
+}
+
+fn action(record: &Record) -> String {
+    match (&record.operation, audit::action(record)) {
+        _ if record.kind == Kind::Lost => "audit records were lost".to_owned(),
+        (Some(operation), _) => operation.clone(),
+        (None, Some(action)) if record.kind == Kind::Denial => action.to_owned(),
+        (None, _) => record.kind.to_string(),
+    }
+}
+
+fn target(record: &Record) -> &str {
+    match audit::target(record) {
+        Some(name) => name,
+        None if record.kind == Kind::Access => "(access)",
+        None => "(cluster)",
+    }
+}
+
+fn outcome(outcome: Outcome) -> Markup {
+    match outcome {
+        Outcome::Ok => Tone::Good.status("OK"),
+        Outcome::Denied => Tone::Warning.status("Denied"),
+        Outcome::Failed => Tone::Broken.status("Failed"),
+        Outcome::Unknown => Tone::Warning.status("Unknown"),
+    }
+}
