@@ -66,7 +66,7 @@ pub async fn newest<R>(
         filter.matches(&content).then(|| row(&content))
     };
     let step = newest_selected(extent, decoder, count, select).await?;
-    Ok(Step { has_undecoded, ..step })
+    Ok(Step { has_undecoded: has_undecoded || step.has_undecoded, ..step })
 }
 
 /// Like [`newest`]. A record matches if `select` returns its row.

@@ -47,6 +47,7 @@ struct Progress {
     searched: u64,
     found: usize,
     reached: Option<TimestampMs>,
+    has_undecoded: bool,
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
@@ -166,17 +167,20 @@ async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Markup> {
         searched: searched.saturating_add(offsets - rest.len()),
         found: found + step.rows.len(),
         reached: step.reached,
+        has_undecoded: step.has_undecoded || viewer.has("undecoded"),
         rest,
     };
     Ok(results(viewer, &progress, &step.rows))
 }
 
 fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Markup {
-    let Progress { rest, searched, found, reached } = progress;
+    let Progress { rest, searched, found, reached, has_undecoded } = progress;
     let page = viewer.url(&VIEW);
     let older = page.with("before", rest.ends());
     let is_searching = *found < ROWS && !rest.is_empty();
-    let next = is_searching.then(|| older.with("searched", searched).with("found", found));
+    let next = is_searching.then(|| {
+        older.with("searched", searched).with("found", found).with_flag("undecoded", *has_undecoded)
+    });
     let start = if viewer.has("from") { "the period" } else { "the retained log" };
 
     html! {
@@ -198,6 +202,11 @@ fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Markup {
                     button #stop .button.quiet type="button" { "Stop" }
                 }
                 a.end href=(page) { "Newest" }
+            }
+            @if *has_undecoded {
+                (Tone::Broken.notice(parts::sentence(
+                    "a damaged part of the log was not searched: run `quipu audit verify`.",
+                )))
             }
             @if *found > 0 {
                 (parts::table("Audit records", &COLUMNS, rows.iter().map(cells)))
