@@ -52,7 +52,7 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
 /// Creates the user and the role `TENANT.clerk`.
 async fn add_clerk(client: &Client, tenant: &str) -> Result<()> {
     let name = format!("{tenant}.clerk");
-    let allow = vec![format!("join:{tenant}-secret{HOSTILE}"), "subscribe:*".to_owned()];
+    let allow = vec![format!("join:{tenant}-rule-secret{HOSTILE}"), "subscribe:*".to_owned()];
     let role = Role { name: name.clone(), allow, ..Role::default() };
     let user = User { name: name.clone(), roles: vec![name], is_disabled: false };
     let changes = vec![AccessChange::SetRole(role), AccessChange::SetUser(user)];
