@@ -6,6 +6,7 @@
 //! - Source: `docs/how-to/console.md`, `docs/adr/2026-12-29-http-and-console.md`.
 //! - Start reading at `routes.rs`, then `parts.rs`, from which every page is built.
 
+mod actions;
 mod assets;
 mod badge;
 mod changes;

@@ -12,7 +12,7 @@ use quipu_client::ErrorCode;
 use quipu_gateway::{Exchange, Problem, Query, Result, Route};
 
 use crate::viewer::{Reply, Viewer};
-use crate::{Console, assets, changes, layout, login, pages, parts};
+use crate::{Console, actions, assets, changes, layout, login, pages, parts};
 
 /// How long a page may take. A change is never cut short.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -83,6 +83,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/queues/{queue}/reset", |it| Box::pin(changes::queues::reset(it))),
     ("/queues/{queue}/delete", |it| Box::pin(changes::queues::delete(it))),
     ("/dead-letters/{topic}/redrive", |it| Box::pin(changes::dead_letters::redrive(it))),
+    ("/dead-letters/{topic}/edit", |it| Box::pin(changes::dead_letters::edit::edit(it))),
     ("/dead-letters/{topic}/discard", |it| Box::pin(changes::dead_letters::discard(it))),
     ("/flows/{flow}/send", |it| Box::pin(changes::flows::send(it))),
     ("/flows/{flow}/send-all", |it| Box::pin(changes::flows::bulk::send(it))),
@@ -183,10 +184,17 @@ async fn handle(exchange: &Exchange, viewer: &mut Viewer) -> Result<Reply> {
         return Err(Problem::new(ErrorCode::Denied, detail));
     }
 
+    let viewer = &*viewer;
+    let handling = async {
+        if *is_change {
+            actions::check(viewer).await?;
+        }
+        handler(viewer).await
+    };
     if viewer.is_post {
-        return handler(viewer).await;
+        return handling.await;
     }
-    tokio::time::timeout(PAGE_TIMEOUT, handler(viewer)).await.unwrap_or_else(|_| {
+    tokio::time::timeout(PAGE_TIMEOUT, handling).await.unwrap_or_else(|_| {
         Err(Problem::new(
             ErrorCode::DeadlineExceeded,
             format!("the cluster did not respond within {PAGE_TIMEOUT:?}"),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_client::RecordHeader;
 use quipu_client::schemas::{SchemaFormat, schema_uri};
+use quipu_client::{Record, RecordHeader};
 use quipu_schema::wire::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
 use serde_json::value::RawValue;
 
@@ -151,6 +151,31 @@ impl Encoder {
         draft.value = Some(encoded);
         Ok(())
     }
+}
+
+/// Encodes JSON with the schema and the framing of the value of `record`, so that it can replace
+/// that value under the same headers.
+///
+/// # Errors
+/// If the schema cannot be read, or the JSON does not match it.
+pub async fn encode_like(
+    decoder: &Decoder,
+    record: &Record,
+    json: &[u8],
+) -> Result<Bytes, EncodeError> {
+    let Some(named) = Named::value_of(record) else { return Ok(Bytes::copy_from_slice(json)) };
+    let compiled = decoder.compiler.get(named.schema).await?;
+    let encoded = framed(&compiled, "value", json)?.slice(wire::prefix(compiled.id).len()..);
+
+    // A Protobuf value starts with the indexes of its message, unless the headers have them.
+    let original = named.bytes_for(&compiled.schema);
+    if compiled.format == SchemaFormat::Protobuf && original.first() != encoded.first() {
+        let why = "only the first message of a Protobuf schema can be encoded from JSON";
+        return Err(quipu_client::Error::invalid(why).into());
+    }
+    let indexes_bytes = original.len() - named.body.len();
+    let prefix = &named.stored[..named.stored.len() - named.body.len()];
+    Ok([prefix, encoded.get(indexes_bytes..).unwrap_or_default()].concat().into())
 }
 
 /// Encodes keys with the schema `id`, and omits those that do not match it.

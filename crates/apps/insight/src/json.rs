@@ -18,6 +18,51 @@ impl<'a> Json<'a> {
         Self(text.trim())
     }
 
+    /// As [`Self::new`], for a text that may be invalid.
+    pub fn parse(text: &'a str) -> Result<Self, serde_json::Error> {
+        serde_json::from_str::<&RawValue>(text).map(|_| Self::new(text))
+    }
+
+    /// Without white space. Numbers, escapes and the order of fields stay as they are written.
+    pub fn compact(self) -> String {
+        self.symbols().map(|(symbol, _)| symbol).collect()
+    }
+
+    /// As [`Self::compact`], with one line for each field and item.
+    pub fn indented(self) -> String {
+        /// Deeper levels are not indented further, which bounds the size of the text.
+        const LEVELS_MAX: usize = 8;
+        let mut text = String::new();
+        let mut depth: usize = 0;
+        let mut previous = ' ';
+        for (symbol, is_quoted) in self.symbols() {
+            let current = if is_quoted { '"' } else { symbol };
+            let has_opened = matches!(previous, '{' | '[');
+            let closes = matches!(current, '}' | ']');
+            depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(closes));
+            if has_opened != closes || previous == ',' {
+                text.push('\n');
+                text.push_str(&"  ".repeat(depth.min(LEVELS_MAX)));
+            } else if previous == ':' {
+                text.push(' ');
+            }
+            text.push(symbol);
+            previous = current;
+        }
+        text
+    }
+
+    /// Each character that is not layout, and whether it is in a string.
+    fn symbols(self) -> impl Iterator<Item = (char, bool)> {
+        let mut is_quoted = false;
+        let mut is_escaped = false;
+        self.0.chars().filter_map(move |symbol| {
+            is_quoted ^= symbol == '"' && !is_escaped;
+            is_escaped = symbol == '\\' && !is_escaped;
+            (is_quoted || !symbol.is_whitespace()).then_some((symbol, is_quoted))
+        })
+    }
+
     pub fn is_array(self) -> bool {
         self.0.starts_with('[')
     }
@@ -107,5 +152,19 @@ impl<'a> Visitor<'a> for Members<'_, 'a> {
             (self.0)(&index.to_string(), Json(item.get()));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layout_changes_no_number_no_string_and_no_order() {
+        let text = r#"{"z":[1.10,{}],"a":"\", {\\"}"#;
+        let indented = Json::new(text).indented();
+        let lines = ["{", r#"  "z": ["#, "    1.10,", "    {}", "  ],", r#"  "a": "\", {\\""#, "}"];
+        assert_eq!(indented, lines.join("\n"));
+        assert_eq!(Json::parse(&indented).unwrap().compact(), text);
     }
 }

@@ -223,6 +223,51 @@ impl DeadLetters {
         }
     }
 
+    /// Redrives a dead letter with the value and the headers of `edited`, which is a changed copy of
+    /// its record. The key, the topic and the group are those of `letter`.
+    ///
+    /// # Errors
+    /// As [`Self::check_edit`] and [`Self::redrive_for`].
+    pub async fn redrive_edited(
+        &self,
+        letter: &DeadLetter,
+        edited: &Record,
+        audience: Audience<'_>,
+    ) -> Result<()> {
+        Box::pin(self.check_edit(letter, audience)).await?;
+        let mut corrected = letter.clone();
+        corrected.record.value.clone_from(&edited.value);
+        corrected.record.headers.clone_from(&edited.headers);
+
+        let republished = self.republish(std::slice::from_ref(&corrected), audience).await?;
+        match republished.first_error {
+            Some(error) => Err(error),
+            None => self.settle(&[letter]).await,
+        }
+    }
+
+    /// Checks that a dead letter can be redriven with another value. It changes nothing.
+    ///
+    /// # Errors
+    /// Those that [`Self::redrive_for`] finds before it sends. [`Error::Invalid`] if the dead letter
+    /// has only the location of its event, or the target is a store.
+    pub async fn check_edit(&self, letter: &DeadLetter, audience: Audience<'_>) -> Result<()> {
+        if !letter.has_event() {
+            return Err(Error::invalid("the dead letter has no event to edit, only its location"));
+        }
+        self.check_redrive(std::slice::from_ref(letter), audience).await?;
+
+        // Rules and flows read the original in place of a copy, and would ignore the edit.
+        let topic = letter.target(audience)?;
+        if framework::topic(&self.client, &topic).await?.is_store {
+            return Err(Error::invalid(format!(
+                "topic {topic:?} is a store, whose events cannot be edited: append a correcting \
+                 event, and discard the dead letter"
+            )));
+        }
+        Ok(())
+    }
+
     /// Finds the errors of a redrive that are known before any event is sent.
     async fn check_redrive(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
         for letter in letters {

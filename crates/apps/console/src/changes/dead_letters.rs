@@ -1,9 +1,13 @@
 //! Sends dead letters again, or discards them.
 //!
-//! The parameter `cause` or `letters` selects them, and the preview's form lists them in `letters`.
+//! A filter, `cause`, `pick` or `letters` selects them. The preview's form lists them in `letters`.
+
+pub(crate) mod edit;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError};
 
+use axum::http::StatusCode;
 use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::Resolved;
@@ -11,11 +15,11 @@ use quipu_insight::filter::Content;
 use quipu_worker::{Audience, DeadLetter, DeadLetters, Unread};
 
 use super::{Change, Outcome, check_same_topic, hidden};
-use crate::letters::{Cause, Letters};
+use crate::letters::{Cause, LETTERS_MAX, Letters};
 use crate::parts::Tone;
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
+use crate::{picks, shown};
 
 /// Maximum number of events whose traces the result links to.
 const TRACES_MAX: usize = 10;
@@ -24,11 +28,34 @@ const TRACES_MAX: usize = 10;
 struct Selection {
     letters: Letters,
     cause: String,
-    /// The partitions and offsets in the request. An empty set selects all.
-    requested: BTreeSet<(u32, u64)>,
+    _claim: Option<Claim>,
     /// For a preview: the positions of the dead letters to settle, and their number by cause.
     positions: Vec<String>,
     counts: BTreeMap<Cause, usize>,
+}
+
+/// The topic and the positions of a confirmed change.
+type Claimed = (String, BTreeSet<(u32, u64)>);
+static IN_PROGRESS: Mutex<BTreeSet<Claimed>> = Mutex::new(BTreeSet::new());
+
+/// Refuses a second submission of a form at this node while the first has not settled its dead
+/// letters, because both would send the events.
+struct Claim(Claimed);
+
+impl Claim {
+    fn new(claimed: Claimed) -> Result<Self> {
+        if IN_PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).insert(claimed.clone()) {
+            return Ok(Self(claimed));
+        }
+        let why = "another request is settling them: reload the page in a moment";
+        Err(Problem::invalid("letters", why).status(StatusCode::CONFLICT))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        IN_PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+    }
 }
 
 /// A change that failed after it had settled a part of a batch.
@@ -59,46 +86,39 @@ fn trace_link(DeadLetter { record, .. }: &DeadLetter) -> Option<Markup> {
 
 impl Selection {
     async fn open(viewer: &Viewer, is_confirmed: bool) -> Result<Self> {
-        let invalid = || Problem::invalid("letters", "list them as 0@17,0@18");
+        let invalid =
+            || Problem::invalid("letters", format!("list 1 to {LETTERS_MAX}, as in 0@17,0@18"));
+        let picked = picks::picked(viewer);
         let mut requested = BTreeSet::new();
-        for text in viewer.text("letters").split_terminator(',') {
+        for text in
+            viewer.text("letters").split_terminator(',').chain(picked.iter().map(String::as_str))
+        {
             requested.insert(parse_position(text).ok_or_else(invalid)?);
         }
         // A confirmed change acts only on what its preview has listed.
-        if is_confirmed && requested.is_empty() {
+        if (is_confirmed && requested.is_empty()) || requested.len() > LETTERS_MAX {
             return Err(invalid());
         }
 
-        let mut letters = Letters::open(viewer, &viewer.name).await?;
+        let claim = is_confirmed.then(|| Claim::new((viewer.name.clone(), requested.clone())));
+        let claim = claim.transpose()?;
+        let mut letters = Letters::filtered(viewer, &viewer.name).await?;
+        letters.requested = requested;
         if is_confirmed {
             check_same_topic(&viewer.text("id"), letters.extent.id)?;
-        }
-
-        if !requested.is_empty() {
-            // Read only from the first to the last requested offset of each partition.
-            for (partition, range) in letters.extent.ranges.iter_mut() {
-                let within = requested.range((*partition, range.start)..(*partition, range.end));
-                let offsets = Vec::from_iter(within.map(|(_, offset)| *offset));
-                *range = match (offsets.first(), offsets.last()) {
-                    (Some(&first), Some(&last)) => first..last + 1,
-                    _ => 0..0,
-                };
-            }
         }
 
         Ok(Self {
             letters,
             cause: viewer.text("cause"),
-            requested,
+            _claim: claim,
             positions: Vec::new(),
             counts: BTreeMap::new(),
         })
     }
 
     fn selects(&self, letter: &DeadLetter) -> bool {
-        let position = (letter.record.partition, letter.record.offset);
-        let is_requested = self.requested.is_empty() || self.requested.contains(&position);
-        is_requested && (self.cause.is_empty() || Cause::of(letter).id() == self.cause)
+        self.cause.is_empty() || Cause::of(letter).id() == self.cause
     }
 
     async fn next_batch(&mut self) -> Result<Option<Vec<DeadLetter>>> {
@@ -117,9 +137,18 @@ impl Selection {
     }
 
     fn preview(&self, verb: &str, notes: &Markup) -> Outcome {
+        let notes = html! {
+            @if self.letters.has_reached_limit() {
+                (Tone::Note.notice(format!(
+                    "This covers only a part of the topic. Up to {} stay open: repeat it for those.",
+                    shown::counted(self.letters.extent.len(), "later dead letter")
+                )))
+            }
+            (notes)
+        };
         if self.positions.is_empty() {
             let preview = html! {
-                p { "There is no open dead letter to " (verb.to_lowercase()) "." }
+                p { "The selection has no open dead letter to " (verb.to_lowercase()) "." }
                 (notes)
             };
             return Outcome::Preview(preview, None);
@@ -167,7 +196,7 @@ impl Selection {
             traces.extend(batch.iter().take(missing_traces).filter_map(trace_link));
         }
 
-        let others = if count < self.requested.len() {
+        let others = if count < self.letters.requested.len() {
             " The others were no longer open at their offsets."
         } else {
             ""
@@ -209,7 +238,7 @@ pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
 
 pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
     let dead_letters = DeadLetters::new(viewer.client()).sources(viewer.query.values("source"));
-    let audience = if viewer.has("all") { Audience::AllGroups } else { Audience::OwnGroup };
+    let audience = audience(viewer);
 
     let act = async |is_confirmed: bool| {
         let mut selected = Selection::open(viewer, is_confirmed).await?;
@@ -245,22 +274,7 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
         }
 
         let notes = html! {
-            p.muted {
-                "Each event is published to its topic again, for "
-                @if viewer.has("all") {
-                    "all groups."
-                } @else {
-                    "the group that failed. "
-                    "Other workers skip it; Kafka and HTTP consumers see it again."
-                }
-            }
-            @for source in viewer.query.values("source") {
-                (Tone::Warning.notice(format!(
-                    "You accept these as events of {source}, \
-                     although any writer of {} could have forged them.",
-                    viewer.name
-                )))
-            }
+            (audience_notes(viewer))
             @for (count, unread) in obstacles.values() {
                 (Tone::Warning.notice(obstacle(viewer, *count, unread.as_ref())))
             }
@@ -271,9 +285,35 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
     Change::new(viewer, "Redrive dead letters", None).run(act).await
 }
 
+fn audience(viewer: &Viewer) -> Audience<'static> {
+    if viewer.has("all") { Audience::AllGroups } else { Audience::OwnGroup }
+}
+
+/// Who gets the events, and which sources the viewer has accepted.
+fn audience_notes(viewer: &Viewer) -> Markup {
+    html! {
+        p.muted {
+            "Each event is published to its topic again, for "
+            @if viewer.has("all") {
+                "all groups."
+            } @else {
+                "the group that failed. "
+                "Other workers skip it; Kafka and HTTP consumers see it again."
+            }
+        }
+        @for source in viewer.query.values("source") {
+            (Tone::Warning.notice(format!(
+                "You accept these as events of {source}, \
+                 although any writer of {} could have forged them.",
+                viewer.name
+            )))
+        }
+    }
+}
+
 /// Why dead letters would not be handled, and the way around it.
 fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
-    let url = viewer.url(&["cause", "letters", "source", "all"]);
+    let url = viewer.url(&["cause", "letters", "pick", "q", "start", "source", "all"]);
     let left_out = format!("{} left out: ", shown::counted(count, "event"));
     html! {
         @match unread {

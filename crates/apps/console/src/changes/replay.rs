@@ -12,6 +12,7 @@ use quipu_insight::replay::{HEADER, Replay};
 use quipu_insight::summary::Summary;
 
 use super::{Change, Outcome, hidden, input};
+use crate::actions::{Action, Kind};
 use crate::parts::{self, Tone};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
@@ -103,6 +104,10 @@ async fn run_step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
         };
     }
 
+    let target = Kind::of_topic(viewer, viewer.text("target").trim()).await;
+    if let Some(why) = target.objection(Action::CopyInto) {
+        return Ok(Outcome::Preview(Tone::Warning.notice(parts::sentence(why)), None));
+    }
     let permission = format!("publish:{}", viewer.text("target").trim());
     if !viewer.session.may(&permission).await {
         return Ok(Outcome::Preview(

@@ -1,7 +1,7 @@
 //! The open dead letters of a topic, grouped by their error.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use quipu_gateway::Result;
@@ -10,14 +10,18 @@ use quipu_insight::summary::Summary;
 use quipu_types::dead_letters::GROUP;
 use quipu_worker::DeadLetter;
 
-use crate::letters::{Cause, Letters};
+use crate::actions::{Action, Kind};
+use crate::assets::icon;
+use crate::letters::{Cause, Letters, PARAMETERS, editable};
 use crate::parts::{self, ROWS, Tab, Tone, row};
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
+use crate::{picks, shown};
 
 /// Number of dead letters that are listed for each error, unless the viewer selects that error.
 const EXAMPLES: usize = 5;
+/// A search without a match continues by this many redirects. Browsers follow at most 20.
+const REDIRECTS_MAX: u32 = 15;
 
 /// The dead letters with one cause.
 #[derive(Default)]
@@ -25,7 +29,24 @@ struct Occurrences {
     count: usize,
     /// The error message of the first dead letter with this cause.
     error: Option<String>,
-    rows: Vec<Vec<Markup>>,
+    /// The cells of each listed dead letter, without its buttons.
+    rows: Vec<(Vec<Markup>, Verbs)>,
+}
+
+/// What can be done with one dead letter, if its source topic allows it.
+struct Verbs {
+    url: Url,
+    position: String,
+    source: String,
+    can_redrive: bool,
+    can_edit: bool,
+}
+
+/// The dead letters that one page has read.
+struct Listing {
+    letters: Letters,
+    /// The most frequent first.
+    causes: Vec<(Cause, Occurrences)>,
 }
 
 /// The dead-letter topics with their open dead letters, most first.
@@ -55,12 +76,27 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let tabs = listed.map(|(topic, open)| {
         let label = html! {
             span.mono { (topic) }
-            span.count { (shown::number(open)) }
+            span.count {
+                @if !summary.topics[*topic].is_complete { "at least " }
+                (shown::number(open))
+            }
         };
         Tab { label, url: Url::dead_letters(topic), is_current: *topic == name }
     });
 
     let permission = format!("subscribe:{name}");
+    let is_readable = !name.is_empty() && viewer.session.may(&permission).await;
+    let listing = if is_readable { Some(Box::pin(read(viewer, name)).await?) } else { None };
+    let redirects = viewer.get::<u32>("redirects")?.unwrap_or(0);
+    if let Some(Listing { letters, causes }) = &listing
+        && causes.is_empty()
+        && letters.has_reached_limit()
+        && letters.undecided_count == 0
+        && redirects < REDIRECTS_MAX
+    {
+        return Ok(Reply::Redirect(next_part(viewer, letters).with("redirects", redirects + 1)));
+    }
+
     let body = html! {
         (parts::header(None, "Dead letters", &command, ""))
         (parts::incomplete_notice(&summary))
@@ -68,8 +104,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             @if summary.is_complete() { (empty_notice()) }
         } @else {
             (parts::tabs("Dead-letter topics", tabs))
-            @if viewer.session.may(&permission).await {
-                (causes(viewer, name).await?)
+            @if let Some(listing) = listing {
+                (Box::pin(causes(viewer, name, listing)).await)
             } @else {
                 (parts::empty(
                     "lock",
@@ -80,7 +116,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
         }
     };
-    Reply::page("Dead letters", Refresh::MODERATE, body)
+    let refresh = if viewer.has("q") { Refresh::Never } else { Refresh::MODERATE };
+    Reply::page("Dead letters", refresh, body)
 }
 
 fn empty_notice() -> Markup {
@@ -94,10 +131,13 @@ pub(super) fn redrive_permissions(source: &str) -> [String; 2] {
     [format!("join:{GROUP}"), format!("publish:{source}")]
 }
 
-async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
-    let mut letters = Letters::open(viewer, topic).await?;
+fn discard_permissions() -> [String; 1] {
+    [format!("join:{GROUP}")]
+}
+
+async fn read(viewer: &Viewer, topic: &str) -> Result<Listing> {
+    let mut letters = Letters::filtered(viewer, topic).await?;
     let mut causes = BTreeMap::<Cause, Occurrences>::new();
-    let url = Url::dead_letters(topic);
     let selected = viewer.text("cause");
 
     while let Some(batch) = letters.next_batch().await? {
@@ -106,7 +146,6 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
         for letter in &batch {
             let cause = Cause::of(letter);
             let is_selected = cause.id() == selected;
-            let needs = redrive_permissions(&cause.topic);
             let occurrences = causes.entry(cause).or_default();
             if occurrences.count == 0 {
                 occurrences.error = letter.error.as_deref().map(|it| shown::cut(it, 500));
@@ -114,61 +153,147 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
             occurrences.count += 1;
 
             if occurrences.rows.len() < EXAMPLES || is_selected {
-                let redrive_url = url.join("redrive").with(
-                    "letters",
-                    format_args!("{}@{}", letter.record.partition, letter.record.offset),
-                );
                 let content = Content::new(&letter.record, &schemas);
-                let button = viewer.button("Redrive", Style::Quiet, &redrive_url, &needs).await;
-                occurrences.rows.push(cells(letter, &content, &button));
+                occurrences.rows.push((cells(letter, &content), Verbs::of(letter, &content)));
             }
         }
     }
 
     let mut causes = Vec::from_iter(causes);
     causes.sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
-    let read_count: usize = causes.iter().map(|(_, occurrences)| occurrences.count).sum();
+    Ok(Listing { letters, causes })
+}
 
-    Ok(html! {
-        @if let [(first, _), _, ..] = &causes[..] {
-            div.tools {
-                span.muted.grow {
-                    (shown::counted(read_count, "dead letter")) " with " (causes.len())
-                    " different errors"
-                }
-                @let needs = redrive_permissions(&first.topic);
-                (viewer.button("Redrive all", Style::Plain, &url.join("redrive"), &needs).await)
+fn next_part(viewer: &Viewer, letters: &Letters) -> Url {
+    let url = Url::dead_letters(&letters.extent.topic).keep(&viewer.query, &["q"]);
+    url.with("start", letters.extent.starts())
+}
+
+async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listing) -> Markup {
+    let url = Url::dead_letters(topic);
+    let count: usize = causes.iter().map(|(_, occurrences)| occurrences.count).sum();
+    let is_partial =
+        letters.has_reached_limit() || letters.undecided_count > 0 || viewer.has("start");
+    if count == 0 && !is_partial && !viewer.has("q") {
+        return empty_notice();
+    }
+
+    let mut kinds = BTreeMap::new();
+    for source in BTreeSet::from_iter(causes.iter().take(ROWS).map(|(it, _)| it.topic.clone())) {
+        if !source.is_empty() {
+            let kind = Kind::of_topic(viewer, &source).await;
+            kinds.insert(source, kind);
+        }
+    }
+    let target = kinds.iter().find(|(_, kind)| kind.allows(Action::Redrive));
+    let needs = target.map(|(source, _)| redrive_permissions(source));
+    let redrive = url.join("redrive");
+    let buttons = html! {
+        (viewer.button("Discard", Style::Plain, &url.join("discard"), &discard_permissions()).await)
+        @if let Some(needs) = &needs {
+            (viewer.button("Redrive", Style::Primary, &redrive, needs).await)
+        }
+    };
+
+    let cause_count = causes.len();
+    let sections = html! {
+        @for (cause, occurrences) in causes.into_iter().take(ROWS) {
+            @let kind = kinds.get(&cause.topic).copied();
+            (section(viewer, &url, &cause, kind, occurrences).await)
+        }
+    };
+    let redrive_all = redrive.keep(&viewer.query, &PARAMETERS);
+    let label = if is_partial || viewer.has("q") { "Redrive these" } else { "Redrive all" };
+
+    html! {
+        div #tools .tools {
+            (filter_form(viewer, &url))
+            span.muted.grow {
+                (shown::counted(count, "dead letter")) " with "
+                (shown::counted(cause_count, "error"))
+                @if is_partial { " in this part of the topic" }
+            }
+            @if let Some(needs) = needs.as_ref().filter(|_| cause_count > 1) {
+                (viewer.button(label, Style::Plain, &redrive_all, needs).await)
             }
         }
-        @if letters.has_reached_limit() {
-            (Tone::Note.notice(format!(
-                "These are the first {}. Any others appear when these are settled.",
-                shown::number(read_count)
-            )))
-        }
-        @if !letters.is_dead_letter_topic() && read_count > 0 {
+        (omissions(viewer, &url, &letters))
+        @if !letters.is_dead_letter_topic() && count > 0 {
             (Tone::Warning.notice(
                 "No worker has stored dead letters in this topic, so these may be ordinary events.",
             ))
         }
-        @if causes.is_empty() { (empty_notice()) }
-        @for (cause, occurrences) in causes.into_iter().take(ROWS) {
-            (section(viewer, &url, &cause, occurrences).await)
+        @if cause_count > ROWS {
+            (Tone::Note.notice(format!("The {ROWS} most frequent errors follow. Filter for others.")))
         }
-    })
+        @if count > 0 { (picks::around(buttons, sections)) }
+    }
 }
 
-async fn section(viewer: &Viewer, url: &Url, cause: &Cause, occurrences: Occurrences) -> Markup {
+fn filter_form(viewer: &Viewer, url: &Url) -> Markup {
+    let label = "Filter by error, key or field";
+    html! {
+        form.field action=(url) data-keep {
+            (icon("filter"))
+            input type="search" name="q" value=(viewer.text("q")) placeholder=(label) aria-label=(label);
+        }
+    }
+}
+
+/// What the counts of the page do not include.
+fn omissions(viewer: &Viewer, url: &Url, letters: &Letters) -> Markup {
+    html! {
+        @if viewer.has("start") {
+            (Tone::Note.notice(html! {
+                "Earlier dead letters are not counted here. "
+                a href=(url.clone().keep(&viewer.query, &["q"])) { "Back to the start" }
+            }))
+        }
+        @if letters.has_reached_limit() {
+            (Tone::Note.notice(html! {
+                "Up to " (shown::counted(letters.extent.len(), "later dead letter"))
+                " are not counted here, and may have other errors. "
+                a href=(next_part(viewer, letters)) { "Show the next part" }
+            }))
+        }
+        @if letters.undecided_count > 0 {
+            (Tone::Warning.notice(format!(
+                "The filter could not decode {}, which may match too.",
+                shown::counted(letters.undecided_count, "value")
+            )))
+        }
+    }
+}
+
+/// `source` is the kind of the topic that the events came from, if the dead letters name one.
+async fn section(
+    viewer: &Viewer,
+    url: &Url,
+    cause: &Cause,
+    source: Option<Kind>,
+    occurrences: Occurrences,
+) -> Markup {
     let id = cause.id();
     let needs = redrive_permissions(&cause.topic);
-    let discard_needs = [format!("join:{GROUP}")];
+    let discard_needs = discard_permissions();
     let is_cut = occurrences.rows.len() < occurrences.count;
 
-    let discard = url.join("discard").with("cause", &id);
-    let redrive = url.join("redrive").with("cause", &id);
+    let [all, discard, redrive] = [url.clone(), url.join("discard"), url.join("redrive")]
+        .map(|url| url.with("cause", &id).keep(&viewer.query, &PARAMETERS));
     let redrive_label = format!("Redrive {}", shown::counted(occurrences.count, "event"));
-    let columns =
-        ["Failed|time", "Key|mono l", "Event|mono", "Attempts|num l wide", "Actions|num l"];
+    let columns = [
+        picks::COLUMN,
+        "Failed|time",
+        "Key|mono m",
+        "Event|mono",
+        "Attempts|num l wide",
+        "Actions|num verbs",
+    ];
+    let mut rows = Vec::new();
+    for (mut cells, verbs) in occurrences.rows {
+        cells.push(verbs.buttons(viewer, source, "Edit", Style::Quiet).await);
+        rows.push(cells);
+    }
 
     html! {
         section.cause id={ "cause-" (id) } {
@@ -193,14 +318,19 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, occurrences: Occurre
                 }
                 div.buttons {
                     (viewer.button("Discard", Style::Plain, &discard, &discard_needs).await)
-                    (viewer.button(&redrive_label, Style::Primary, &redrive, &needs).await)
+                    @if source.is_some_and(|it| it.allows(Action::Redrive)) {
+                        (viewer.button(&redrive_label, Style::Primary, &redrive, &needs).await)
+                    }
                 }
             }
             p.error { (occurrences.error.as_ref().unwrap_or(&cause.error)) }
-            (parts::table(&cause.error, &columns, occurrences.rows))
+            @if let Some(why) = source.and_then(|it| it.objection(Action::Redrive)) {
+                p.muted { (parts::sentence(why)) }
+            }
+            (parts::table(&cause.error, &columns, rows))
             @if is_cut {
                 p.progress {
-                    a href={ (url.with("cause", &id)) "#cause-" (id) } {
+                    a href={ (all) "#cause-" (id) } {
                         "Show all " (shown::number(occurrences.count))
                     }
                 }
@@ -209,11 +339,12 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, occurrences: Occurre
     }
 }
 
-fn cells(letter: &DeadLetter, content: &Content<'_>, redrive: &Markup) -> Vec<Markup> {
+fn cells(letter: &DeadLetter, content: &Content<'_>) -> Vec<Markup> {
     let record = &letter.record;
     let [key, value] = [&content.key, &content.value]
         .map(|part| part.as_ref().map(|part| shown::cut(&part.text, 160)).unwrap_or_default());
     row![
+        picks::check_box(position(letter), position(letter)),
         shown::record(
             &record.topic,
             record.partition,
@@ -228,11 +359,63 @@ fn cells(letter: &DeadLetter, content: &Content<'_>, redrive: &Markup) -> Vec<Ma
                 ", after " (shown::counted(letter.redrives, "redrive"))
             }
         },
-        html! {
-            @if let Some(envelope) = content.envelope() {
-                a.button.quiet href=(Url::trace(&envelope.correlation_id)) { "Trace" }
-            }
-            (redrive)
-        },
     ]
+}
+
+fn position(letter: &DeadLetter) -> String {
+    format!("{}@{}", letter.record.partition, letter.record.offset)
+}
+
+/// The buttons of a dead letter in the side panel.
+pub(super) async fn panel_buttons(
+    viewer: &Viewer,
+    letter: &DeadLetter,
+    content: &Content<'_>,
+) -> Result<Markup> {
+    if !viewer.session.may(&format!("join:{GROUP}")).await {
+        return Ok(html! {});
+    }
+    if !Box::pin(Letters::open(viewer, &letter.record.topic)).await?.is_open(&letter.record) {
+        return Ok(Tone::Good.status("settled"));
+    }
+    let source = match &letter.topic {
+        Some(topic) => Some(Kind::of_topic(viewer, topic).await),
+        None => None,
+    };
+    Ok(Verbs::of(letter, content).buttons(viewer, source, "Edit and redrive", Style::Plain).await)
+}
+
+impl Verbs {
+    fn of(letter: &DeadLetter, content: &Content<'_>) -> Self {
+        Self {
+            url: Url::dead_letters(&letter.record.topic),
+            position: position(letter),
+            source: shown::cut(letter.topic.as_deref().unwrap_or_default(), 255),
+            can_redrive: letter.can_be_redriven(),
+            can_edit: editable(letter, content.value.as_ref()).is_ok(),
+        }
+    }
+
+    async fn buttons(
+        &self,
+        viewer: &Viewer,
+        source: Option<Kind>,
+        edit_label: &str,
+        style: Style,
+    ) -> Markup {
+        let url = |verb: &str| self.url.join(verb).with("letters", &self.position);
+        let allows = |action: Action| source.is_some_and(|it| it.allows(action));
+        let needs = redrive_permissions(&self.source);
+        let mut edit_needs = needs.to_vec();
+        edit_needs.push(format!("subscribe:{}", self.source));
+        html! {
+            @if self.can_edit && allows(Action::EditAndRedrive) {
+                (viewer.button(edit_label, style, &url("edit"), &edit_needs).await)
+            }
+            @if self.can_redrive && allows(Action::Redrive) {
+                (viewer.button("Redrive", style, &url("redrive"), &needs).await)
+            }
+            (viewer.button("Discard", style, &url("discard"), &discard_permissions()).await)
+        }
+    }
 }

@@ -10,6 +10,7 @@ use quipu_insight::groups::{describe_with_all_partitions, explain_lag, name};
 use quipu_insight::summary::{GroupFigures, Summary};
 
 use super::{groups, transactions};
+use crate::actions::{Action, Kind};
 use crate::history::{self, Subject};
 use crate::parts::{self, Tone, figure, row};
 use crate::shown;
@@ -49,9 +50,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         reset_needs.push(format!("subscribe:{}", partition.topic));
     }
     let delete_needs = [format!("forget:{name}")];
+    let kind = Kind::of_group(name);
     let buttons = html! {
-        (viewer.button("Delete", Style::Plain, &url.join("delete"), &delete_needs).await)
-        (viewer.button("Reset", Style::Plain, &url.join("reset"), &reset_needs).await)
+        @if kind.allows(Action::Delete) {
+            (viewer.button("Delete", Style::Plain, &url.join("delete"), &delete_needs).await)
+        }
+        @if kind.allows(Action::Reset) {
+            (viewer.button("Reset", Style::Plain, &url.join("reset"), &reset_needs).await)
+        }
     };
 
     let command = format!("quipu group describe {}", shown::quoted(name));

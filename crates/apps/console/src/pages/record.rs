@@ -13,6 +13,7 @@ use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::queue::TYPE_HEADER;
 use quipu_worker::DeadLetter;
 
+use crate::actions::{Action, Kind};
 use crate::assets::icon;
 use crate::letters::Letters;
 use crate::parts::{self, Tone};
@@ -40,10 +41,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let letter = DeadLetter::read(record.clone());
     let mut tree = Tree { topic: Some(topic.clone()), remaining_bytes: SHOWN_BYTES };
 
-    let publish = topic.join("publish").with("at", &position);
-    let needs = [format!("publish:{}", record.topic)];
-    let similar = viewer.button("Publish similar", Style::Plain, &publish, &needs).await;
-    let (queues, groups, form) = futures::join!(
+    let (buttons, queues, groups, form) = futures::join!(
+        Box::pin(buttons(viewer, &letter, &content)),
         Box::pin(queues(viewer, &record)),
         Box::pin(group_states(viewer, &record)),
         Box::pin(form(viewer, content.value.as_ref()))
@@ -60,7 +59,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 @if let Some(envelope) = &envelope {
                     a.button href=(Url::trace(&envelope.correlation_id)) { (icon("trace")) "Trace" }
                 }
-                (similar)
+                (buttons.unwrap_or_else(|problem| parts::problem(&problem)))
                 @if record.value.is_some() {
                     a.button href=(Url::new("/record/value").with("at", &position)) download {
                         (icon("download")) "Download"
@@ -160,6 +159,24 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::page(&position, Refresh::Never, body)
+}
+
+/// The changes that make sense for a record, which need not be a dead letter.
+async fn buttons(viewer: &Viewer, letter: &DeadLetter, content: &Content<'_>) -> Result<Markup> {
+    let topic = &letter.record.topic;
+    let kind = Kind::of_topic(viewer, topic).await;
+    if kind == Kind::DeadLetters {
+        return super::dead_letters::panel_buttons(viewer, letter, content).await;
+    }
+
+    let publish = Url::topic(topic).join("publish").with("at", viewer.text("at"));
+    let needs = [format!("publish:{topic}")];
+    let is_binary = content.key.iter().chain(&content.value).any(|it| matches!(it.form, Form::Hex));
+    Ok(html! {
+        @if kind.allows(Action::Publish) && !is_binary {
+            (viewer.button("Publish similar", Style::Plain, &publish, &needs).await)
+        }
+    })
 }
 
 pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {

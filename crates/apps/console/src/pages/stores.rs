@@ -12,13 +12,12 @@ use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan, text};
 
 use super::record::value_tree;
+use crate::actions::SNAPSHOTS_SUFFIX;
 use crate::parts::{self, ROWS, Tone, row};
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
-/// The suffix that turns the name of a store into the name of the store with its snapshots.
-const SNAPSHOTS_SUFFIX: &str = ".snapshots";
 /// The streams of this many records are listed.
 const RECORDS_MAX: usize = 10 * ROWS;
 /// How much of an event the timeline shows. The side panel has the rest.

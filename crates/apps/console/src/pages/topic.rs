@@ -7,6 +7,7 @@ use quipu_gateway::Result;
 use quipu_insight::summary::Summary;
 use quipu_insight::text;
 
+use crate::actions::{Action, Kind};
 use crate::history::{self, Subject};
 use crate::parts::{self, Tab, Tone, figure, row};
 use crate::url::Url;
@@ -40,12 +41,20 @@ async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &S
 
     let replay = url.join("replay").keep(&viewer.query, &selection::PARAMETERS);
     let publish = url.join("publish");
+    let kind = Kind::of_described(topic, summary);
     let buttons = html! {
         @if topic.is_store() {
             a.button href=(Url::store(name)) { "Streams" }
         }
-        (viewer.button("Replay", Style::Plain, &replay, &[format!("subscribe:{name}")]).await)
-        (viewer.button("Publish", Style::Primary, &publish, &[format!("publish:{name}")]).await)
+        @if kind == Kind::DeadLetters {
+            a.button href=(Url::dead_letters(name)) { "Open dead letters" }
+        }
+        @if kind.allows(Action::Replay) {
+            (viewer.button("Replay", Style::Plain, &replay, &[format!("subscribe:{name}")]).await)
+        }
+        @if kind.allows(Action::Publish) {
+            (viewer.button("Publish", Style::Primary, &publish, &[format!("publish:{name}")]).await)
+        }
     };
 
     let mut tabs = vec![
