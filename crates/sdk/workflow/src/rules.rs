@@ -31,6 +31,7 @@ use cron::Cron;
 #[doc(hidden)]
 pub use metrics::describe_metrics;
 pub use orchestrator::Orchestrator;
+pub use schedule::ScheduleStatus;
 use schedule::{Missed, Schedule};
 
 /// Maximum size of a file of rules.

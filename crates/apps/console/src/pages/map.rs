@@ -42,6 +42,8 @@ struct Graph {
     queues: BTreeMap<String, Vec<Status>>,
     /// The open dead letters of each group or queue.
     dead_letters: BTreeMap<String, usize>,
+    /// Whether some open dead letters were not counted.
+    has_more_letters: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -124,10 +126,12 @@ impl Graph {
 
     async fn count_dead_letters(&mut self, viewer: &Viewer) -> Result<()> {
         let topics = super::dead_letters::topics(&self.summary);
+        self.has_more_letters = topics.get(COUNTED_TOPICS).is_some_and(|(_, open)| *open > 0);
         for (topic, _) in topics.into_iter().filter(|(_, open)| *open > 0).take(COUNTED_TOPICS) {
             let is_readable = self.summary.topics[topic].is_complete
                 && viewer.session.may(&format!("subscribe:{topic}")).await;
             if !is_readable {
+                self.has_more_letters = true;
                 continue;
             }
 
@@ -137,6 +141,7 @@ impl Graph {
                     *self.dead_letters.entry(group).or_default() += 1;
                 }
             }
+            self.has_more_letters |= letters.has_reached_limit();
         }
         Ok(())
     }
@@ -352,6 +357,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 "The counts of the services leave out "
                 a href="/dead-letters" { (shown::counted(uncounted, "dead letter")) }
                 "."
+            }))
+        }
+        @if graph.has_more_letters {
+            (Tone::Note.notice(html! {
+                "The map counts only some of the open "
+                a href="/dead-letters" { "dead letters" }
+                ", so a service may have more."
             }))
         }
         @if columns.len() < 2 {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use quipu_client::stream::{Label, Page, Phase};
-use quipu_client::{Error, ErrorCode, NewRecord, NewTopic, Record, framework};
+use quipu_client::{Error, ErrorCode, NewRecord, NewTopic, Record, TimestampMs, framework};
 use quipu_events::{Bus, BusError, Expected, add_envelope};
 use serde::Deserialize;
 use serde_json::json;
@@ -49,6 +49,27 @@ struct Served {
     cron: Cron,
     /// In seconds since 1970 UTC.
     until: i64,
+}
+
+/// A schedule, as the last event of its stream describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScheduleStatus {
+    /// The cron expression in force.
+    pub cron: String,
+    /// Its time zone.
+    pub zone: &'static str,
+    /// The time of the next tick. It is in the past if no process runs the rule.
+    pub next: Option<TimestampMs>,
+}
+
+impl ScheduleStatus {
+    /// Returns `None` for an event that no schedule has written.
+    #[must_use]
+    pub fn read(record: &Record) -> Option<Self> {
+        let Served { cron, until } = Served::read(record)?;
+        let next = cron.next(until).map(|seconds| TimestampMs::new(seconds * 1_000));
+        Some(Self { cron: cron.text, zone: cron.zone_name, next })
+    }
 }
 
 /// Serves one schedule.
