@@ -1,7 +1,6 @@
 //! `quipu queue`: creates, shows, changes and deletes queues, and acts on their records.
 
 mod cancel;
-mod dead_letter;
 pub(crate) mod progress;
 mod records;
 mod reset;
@@ -11,11 +10,11 @@ use anyhow::ensure;
 use quipu_client::queue::{NewQueue, Queue, Queues};
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::flows::queue_warning;
+use quipu_insight::queues::revise::Reviser;
 use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
 
-use self::revise::Change;
 use crate::args::{Format, Global, QueueConsent, QueueName, QueueVerb};
 use crate::confirm::{confirm, warn_of, warn_of_effect};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
@@ -67,15 +66,15 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 records::list(global, &queues, records, count).await
             }
             QueueVerb::Drop(removal) => {
-                let change = Change::dropping(removal.locked);
+                let change = Reviser::dropping(removal.locked);
                 revise::run(global, &queues, removal.records, change, removal.consent).await
             }
             QueueVerb::DeadLetter { removal, reason } => {
-                let change = Change::dead_lettering(&client, removal.locked, reason)?;
+                let change = Reviser::dead_lettering(&client, removal.locked, reason)?;
                 revise::run(global, &queues, removal.records, change, removal.consent).await
             }
             QueueVerb::Run { records, consent } => {
-                revise::run(global, &queues, records, Change::running(), consent).await
+                revise::run(global, &queues, records, Reviser::running(), consent).await
             }
             QueueVerb::Purge { queue, delayed, consent } => {
                 reset::purge(global, &queues, &queue, delayed, consent).await

@@ -22,6 +22,7 @@ mod picks;
 mod routes;
 mod selection;
 mod shown;
+mod unsettled;
 mod url;
 mod viewer;
 

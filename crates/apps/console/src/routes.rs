@@ -11,6 +11,7 @@ use futures::future::LocalBoxFuture;
 use quipu_client::ErrorCode;
 use quipu_gateway::{Exchange, Problem, Query, Result, Route};
 
+use crate::changes::queues::records::{Verb, revise};
 use crate::viewer::{Reply, Viewer};
 use crate::{Console, actions, assets, changes, layout, login, pages, parts};
 
@@ -39,6 +40,7 @@ const PAGES: &[(&str, Handler)] = &[
     ("/transactions", |it| Box::pin(pages::transactions::page(it))),
     ("/queues", |it| Box::pin(pages::queues::list(it))),
     ("/queues/{queue}", |it| Box::pin(pages::queues::page(it))),
+    ("/queues/{queue}/records", |it| Box::pin(pages::queues::records::page(it))),
     ("/dead-letters", |it| Box::pin(pages::dead_letters::page(it))),
     ("/dead-letters/{topic}", |it| Box::pin(pages::dead_letters::page(it))),
     ("/stores", |it| Box::pin(pages::stores::list(it))),
@@ -80,6 +82,13 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/groups/{group}/reset", |it| Box::pin(changes::groups::reset(it))),
     ("/groups/{group}/delete", |it| Box::pin(changes::groups::delete(it))),
     ("/transactions/{id}/abort", |it| Box::pin(changes::transactions::abort(it))),
+    ("/topics/{topic}/create-queue", |it| Box::pin(changes::queues::settings::create(it))),
+    ("/queues/{queue}/set", |it| Box::pin(changes::queues::settings::set(it))),
+    ("/queues/{queue}/run", |it| Box::pin(revise(it, Verb::Run))),
+    ("/queues/{queue}/drop", |it| Box::pin(revise(it, Verb::Drop))),
+    ("/queues/{queue}/dead-letter", |it| Box::pin(revise(it, Verb::DeadLetter))),
+    ("/queues/{queue}/cancel", |it| Box::pin(revise(it, Verb::Cancel))),
+    ("/queues/{queue}/purge", |it| Box::pin(changes::queues::purge::purge(it))),
     ("/queues/{queue}/reset", |it| Box::pin(changes::queues::reset(it))),
     ("/queues/{queue}/delete", |it| Box::pin(changes::queues::delete(it))),
     ("/dead-letters/{topic}/redrive", |it| Box::pin(changes::dead_letters::redrive(it))),

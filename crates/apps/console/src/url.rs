@@ -31,6 +31,11 @@ impl Url {
         Self::new("/queues").join(name).with("topic", topic)
     }
 
+    /// A further page of a queue, or a change of it.
+    pub(crate) fn of_queue(topic: &str, name: &str, segment: &str) -> Self {
+        Self::new("/queues").join(name).join(segment).with("topic", topic)
+    }
+
     pub(crate) fn store(name: &str) -> Self {
         Self::new("/stores").join(name)
     }

@@ -1,5 +1,8 @@
 //! The state of a queue, and why its records wait. Field names are those of `-o json` and of `/v1`.
 
+pub mod revise;
+pub mod scan;
+
 use std::collections::BTreeMap;
 
 use quipu_client::queue::{

@@ -88,7 +88,7 @@ pub enum QueueVerb {
         #[command(flatten)]
         removal: QueueRemoval,
         /// The error message of the dead letters.
-        #[arg(long, default_value = "an operator removed the event from its queue")]
+        #[arg(long, default_value = quipu_insight::queues::revise::DEFAULT_REASON)]
         reason: String,
     },
     /// Ends the delay or the pause of records, so that they are delivered now.

@@ -1,9 +1,14 @@
-//! Resets a queue, or deletes it.
+//! Resets a queue, or deletes it. Its other changes are in the submodules.
+
+pub(crate) mod purge;
+pub(crate) mod records;
+pub(crate) mod settings;
 
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use maud::html;
+use maud::{Markup, html};
+use quipu_client::queue::Queue;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{NOTHING_TO_REPLAY, RESET_EFFECT, Status, preview_reset};
@@ -12,18 +17,39 @@ use super::{Change, Outcome, check_typed_name, hidden, input, typed_name};
 use crate::pages::queues::requested_queue;
 use crate::parts::{self, Tone, row};
 use crate::selection::{self, Position};
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
+use crate::{shown, unsettled};
 
 /// A confirmed change fails if the queue was created again since its preview.
 async fn previewed_queue(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
     let queue = requested_queue(viewer).await?;
-    if is_confirmed && viewer.text("id") != queue.queue_id {
+    if is_confirmed {
+        check_same_queue(viewer, &queue.queue_id)?;
+    }
+    Ok(queue)
+}
+
+/// As [`previewed_queue`], without the figures.
+async fn previewed_definition(viewer: &Viewer, is_confirmed: bool) -> Result<Queue> {
+    let queue = unsettled::queue(viewer).await?;
+    if is_confirmed {
+        check_same_queue(viewer, &queue.queue_id.to_string())?;
+    }
+    Ok(queue)
+}
+
+/// The field that [`previewed_definition`] checks.
+fn id_field(queue: &Queue) -> Markup {
+    hidden("id", queue.queue_id)
+}
+
+fn check_same_queue(viewer: &Viewer, id: &str) -> Result<()> {
+    if viewer.text("id") != id {
         let why = "the queue was recreated since the preview, so nothing was changed: start again";
         return Err(Problem::invalid("id", why).status(StatusCode::CONFLICT));
     }
-    Ok(queue)
+    Ok(())
 }
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {

@@ -1,5 +1,7 @@
 //! The list of queues, and one queue: how many records wait, and why.
 
+pub(crate) mod records;
+
 use maud::{Markup, html};
 use quipu_client::ErrorCode;
 use quipu_gateway::{Problem, Result};
@@ -8,6 +10,7 @@ use quipu_insight::history::Troubles;
 use quipu_insight::queues::{self, Figures, State, Status};
 use quipu_insight::summary::Summary;
 
+use crate::actions::{Action, Kind};
 use crate::history::{self, Subject};
 use crate::parts::{self, Tone, figure, row};
 use crate::shown;
@@ -115,17 +118,12 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let queue = requested_queue(viewer).await?;
     let Status { queue: name, topic, total, .. } = &queue;
-    let url = |change| Url::new("/queues").join(name).join(change).with("topic", topic);
-    let reset_needs = [format!("reset:{name}"), format!("subscribe:{topic}")];
-    let delete_needs = [format!("forget:{name}")];
+    let records = Url::of_queue(topic, name, "records");
+    let may_list = viewer.session.may(&format!("subscribe:{topic}")).await;
     let buttons = html! {
-        (viewer.button("Delete", Style::Plain, &url("delete"), &delete_needs).await)
-        (viewer.button("Reset", Style::Plain, &url("reset"), &reset_needs).await)
+        (Box::pin(changes(viewer, &queue)).await)
+        @if may_list { a.button.primary href=(records) { "Records" } }
     };
-
-    let troubles = troubles(viewer, std::slice::from_ref(&queue)).await;
-    let unsettled = queue.unavailable.is_empty().then_some(total.unsettled as f64);
-    let charts = history::section(viewer, Subject::Queue { topic, name, unsettled }).await?;
 
     let mut partitions = Vec::from_iter(&queue.partitions);
     let pager = parts::keep_page(viewer, &mut partitions)?;
@@ -135,8 +133,15 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         row.extend(cells(&partition.figures));
         row
     });
-    let reasons =
-        queue.reasons().map(|reason| row![reason.state, shown::number(reason.records), reason.why]);
+    let reasons = queue.reasons().map(|reason| {
+        let link = shown::link(&records.with("state", reason.state), reason.state);
+        let label = if may_list {
+            link
+        } else {
+            html! { (reason.state) }
+        };
+        row![label, shown::number(reason.records), reason.why]
+    });
     let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
     let command = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
 
@@ -183,6 +188,26 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::live(name, body)
+}
+
+async fn changes(viewer: &Viewer, queue: &Status) -> Markup {
+    let Status { queue: name, topic, total, .. } = queue;
+    let kind = Kind::of_queue(topic, name);
+    let url = |change: &str| Url::of_queue(topic, name, change);
+    let needs = [format!("reset:{name}"), format!("subscribe:{topic}")];
+    let delete_needs = [format!("forget:{name}")];
+    html! {
+        (viewer.button("Delete", Style::Plain, &url("delete"), &delete_needs).await)
+        @if kind.allows(Action::Revise) && total.may_have_records() {
+            (viewer.button("Purge", Style::Plain, &url("purge"), &needs).await)
+        }
+        @if kind.allows(Action::Reset) {
+            (viewer.button("Reset", Style::Plain, &url("reset"), &needs).await)
+        }
+        @if kind.allows(Action::Alter) {
+            (viewer.button("Settings", Style::Plain, &url("set"), &needs).await)
+        }
+    }
 }
 
 fn oldest(queue: &Status) -> Markup {

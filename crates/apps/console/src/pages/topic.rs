@@ -136,9 +136,18 @@ pub(crate) async fn groups(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn queues(viewer: &Viewer) -> Result<Reply> {
-    let TopicPage { topic, head, .. } = TopicPage::load(viewer, "queue list --topic").await?;
+    let TopicPage { topic, head, summary } = TopicPage::load(viewer, "queue list --topic").await?;
     let listed = super::queues::list_section(viewer, Some(&topic.name)).await?;
-    Reply::live(&topic.name, html! { (head) (listed) })
+    let create = Url::topic(&topic.name).join("create-queue");
+    let needs = [format!("subscribe:{}", topic.name)];
+    let body = html! {
+        (head)
+        (listed)
+        @if Kind::of_described(&topic, &summary).allows(Action::CreateQueue) {
+            div.pager { (viewer.button("Create a queue", Style::Plain, &create, &needs).await) }
+        }
+    };
+    Reply::live(&topic.name, body)
 }
 
 pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {

@@ -31,9 +31,12 @@ pub struct PurgePreview {
     pub kept: u64,
     /// The leader has not counted the delays yet, so both numbers may be far off.
     pub is_counting: bool,
-    end_offset: u64,
-    due_by_ms: i64,
-    delayed: Delayed,
+    /// The records from this offset on stay.
+    pub end_offset: u64,
+    /// The time of the preview. A record that is due later counts as delayed.
+    pub due_by_ms: i64,
+    /// What happens to the delayed records.
+    pub delayed: Delayed,
 }
 
 impl Queues {

@@ -1,5 +1,6 @@
 //! A range of offsets in one partition, as an operator writes it.
 
+use std::fmt;
 use std::ops::Range;
 use std::str::FromStr;
 
@@ -24,6 +25,18 @@ impl Span {
     #[must_use]
     pub const fn whole(partition: u32) -> Self {
         Self { partition, offsets: 0..u64::MAX }
+    }
+}
+
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Range { start, end } = self.offsets;
+        write!(f, "{}@{start}", self.partition)?;
+        match end {
+            u64::MAX => f.write_str(".."),
+            _ if end.checked_sub(start) == Some(1) => Ok(()),
+            _ => write!(f, "..{end}"),
+        }
     }
 }
 
@@ -69,6 +82,7 @@ mod tests {
     fn a_position_or_a_range_is_parsed_and_any_other_text_is_rejected() {
         for (text, offsets) in [("3@42", 42..43), ("3@1..9", 1..9), ("3@1..", 1..u64::MAX)] {
             assert_eq!(text.parse::<Span>().unwrap(), Span { partition: 3, offsets });
+            assert_eq!(text.parse::<Span>().unwrap().to_string(), text);
         }
         for text in ["", "42", "0@", "@1", "0@-1", "0@9..1", "0@1..1", "0@18446744073709551615"] {
             let error = text.parse::<Span>().unwrap_err();
