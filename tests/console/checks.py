@@ -156,6 +156,12 @@ def a_search_stops_and_continues(scene: Scene, tab: Tab) -> None:
 def dead_letters_with_one_error_are_redriven(scene: Scene, tab: Tab) -> None:
     tab.page.goto("/")
     tab.press("link", "Dead letters")
+    tab.page.get_by_label("Select all shown").check()
+    tab.page.evaluate("refresh(main)")
+    tab.page.locator(".picked").get_by_role("link", name="Discard").click()
+    expect(tab.page.get_by_role("dialog")).to_contain_text("Discard 4 events")
+    tab.press("button", "Cancel")
+    expect(tab.page.locator("#change")).to_have_count(0)
     tab.press("link", "Redrive 3 events")
     expect(tab.page.get_by_role("dialog")).to_be_visible()
     assert_equal(len(scene.dead_letters()), 4)

@@ -7,6 +7,7 @@ mod changes;
 pub(crate) mod curl;
 mod flows;
 mod history;
+mod letters;
 mod logins;
 mod pages;
 mod queues;
@@ -29,7 +30,8 @@ use serde_json::Value;
 
 use self::curl::Curl;
 use self::{
-    api::*, bad_input::*, changes::*, flows::*, pages::*, queues::*, stores::*, streams::*, walk::*,
+    api::*, bad_input::*, changes::*, flows::*, letters::*, pages::*, queues::*, stores::*,
+    streams::*, walk::*,
 };
 use crate::cli::operator::Operator;
 use crate::security::cases;
@@ -102,6 +104,9 @@ async fn the_console_deletes_only_what_it_has_previewed() -> Result<()> {
         a_group_is_changed_as_previewed
         only_the_previewed_transaction_is_aborted
         only_the_previewed_dead_letters_are_settled
+        a_corrected_event_is_sent_once_for_its_group
+        a_corrected_event_keeps_its_schema
+        a_queue_is_changed_as_previewed
     }
     plain.cluster.end();
     Ok(())

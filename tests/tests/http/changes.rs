@@ -141,7 +141,8 @@ pub(super) async fn only_the_previewed_dead_letters_are_settled(plain: &Plain) -
     dead_letter(&plain.client, "dead", &["timeout 1", "no phone", "timeout 2"]).await?;
     let path = "/dead-letters/dead.fees.dlq";
     let links = plain.at(1).get(path).await?.attributes("href");
-    let causes = Vec::from_iter(links.iter().filter_map(|it| Some(it.split_once("/discard?")?.1)));
+    let queries = links.iter().filter_map(|it| Some(it.split_once("/discard?")?.1));
+    let causes = Vec::from_iter(queries.filter(|it| it.starts_with("cause=")));
     ensure!(causes.len() == 2, "{links:?}");
     let redrive = preview(plain, &format!("{path}/redrive"), causes[0], "Redrive 2 events").await?;
     let discard = preview(plain, &format!("{path}/discard"), causes[1], "Discard 1 event").await?;

@@ -72,6 +72,8 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
         let path = path.replace("{store}", &format!("{tenant}.stays")).replace("{flow}", tenant);
         let own = match route.rsplit('/').next() {
             Some("alter") => "key=retention-time&value=5h".to_owned(),
+            Some("edit") => format!("value={}", encoded(&json!([HOSTILE]).to_string())),
+            Some("set" | "dead-letter") => format!("topic={topic}&lock=2m&reason={hostile}"),
             Some("publish") => format!("key={hostile}&value=1"),
             Some("stream" | "instance" | "send" | "send-all") => {
                 format!("key={hostile}&verb=cancel")
