@@ -125,6 +125,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         @if may_list { a.button.primary href=(records) { "Records" } }
     };
 
+    let troubles = troubles(viewer, std::slice::from_ref(&queue)).await;
+    let unsettled = queue.unavailable.is_empty().then_some(total.unsettled as f64);
+    let charts = history::section(viewer, Subject::Queue { topic, name, unsettled }).await?;
+
     let mut partitions = Vec::from_iter(&queue.partitions);
     let pager = parts::keep_page(viewer, &mut partitions)?;
     let partitions = partitions.iter().map(|partition| {

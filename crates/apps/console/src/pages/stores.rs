@@ -10,10 +10,9 @@ use quipu_insight::filter::{Content, Filter};
 use quipu_insight::json::Json;
 use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan, text};
-
-use super::record::value_tree;
 use quipu_workflow::rules::ScheduleStatus;
 
+use super::record::value_tree;
 use crate::actions::{SCHEDULES_PREFIX, SNAPSHOTS_SUFFIX};
 use crate::parts::{self, ROWS, Tone, row};
 use crate::url::Url;
