@@ -100,6 +100,8 @@ impl Selection {
             return Err(invalid());
         }
 
+        // A viewer that may not read the dead letters must not block others with its claim.
+        viewer.require(&format!("subscribe:{}", viewer.name)).await?;
         let claim = is_confirmed.then(|| Claim::new((viewer.name.clone(), requested.clone())));
         let claim = claim.transpose()?;
         let mut letters = Letters::filtered(viewer, &viewer.name).await?;

@@ -105,6 +105,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         } @else {
             (parts::tabs("Dead-letter topics", tabs))
             @if let Some(listing) = listing {
+                (super::gaps::hidden_notice(viewer, name).await)
                 (Box::pin(causes(viewer, name, listing)).await)
             } @else {
                 (parts::empty(

@@ -74,6 +74,19 @@ pub(crate) async fn notice(viewer: &Viewer) -> Result<Option<Markup>> {
     }))
 }
 
+/// A notice if an open transaction hides records of any partition of a topic, or if that is unknown.
+pub(super) async fn hidden_notice(viewer: &Viewer, topic: &str) -> Markup {
+    match Box::pin(hidden_offsets(viewer.client(), topic, &[])).await {
+        Ok(0) => html! {},
+        Ok(count) => Tone::Note.notice(html! {
+            "This list may lack " (shown::counted(count, "record")) " behind "
+            a href="/transactions" { "an open transaction" }
+            "."
+        }),
+        Err(_) => Tone::Note.notice("It is unknown whether an open transaction hides records."),
+    }
+}
+
 /// Names the transactions in the topic, as far as the viewer may see them.
 async fn open_transactions(viewer: &Viewer) -> String {
     let mut open = Box::pin(transactions::sample(&viewer.admin)).await;

@@ -7,6 +7,7 @@ use quipu_gateway::Result;
 
 use crate::actions::{Action, Kind};
 use crate::assets::icon;
+use crate::pages::gaps;
 use crate::parts::{self, ROWS, Tab, row};
 use crate::unsettled::{self, PARAMETERS, SCAN_CALLS_MAX, STATES};
 use crate::url::Url;
@@ -62,6 +63,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (parts::header(Some(("Queues", "/queues")), name, &command, back))
         (filters(viewer))
+        (gaps::hidden_notice(viewer, topic).await)
         @if state == Some(EntryState::Blocked) {
             p.muted { "Open a key to see the record that blocks it: that is its first one." }
         }
@@ -78,7 +80,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 } @else if is_later_page {
                     " on this last page."
                 } @else {
-                    " found, and the search is complete."
+                    " found."
                 }
             }
         }
