@@ -2,6 +2,7 @@
 
 mod action;
 mod duration;
+mod outline;
 mod pivot;
 mod step;
 
@@ -15,6 +16,7 @@ use serde_saphyr::Spanned;
 
 pub(crate) use action::Policy;
 pub(crate) use duration::{Millis, Shift};
+pub use outline::StepOutline;
 pub(crate) use step::{OnFailure, Step};
 
 /// The built-in action that ends waits. Every worker offers the built-in actions.

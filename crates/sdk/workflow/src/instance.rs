@@ -59,12 +59,24 @@ pub struct Instance {
     pub failed_step: Option<String>,
     /// The verbs that it accepts now.
     pub verbs: Vec<&'static str>,
+    /// The signals for which its steps wait, now or later, in their order.
+    #[serde(skip)]
+    pub signals: Vec<String>,
     /// Its steps, with a parallel step replaced by its branches. Started items follow their step.
     pub steps: Vec<StepStatus>,
     /// What it waits for.
     pub waits: Vec<Wait>,
     /// Its events.
     pub history: Vec<Entry>,
+}
+
+impl Instance {
+    /// Why the compensation of `failed_step` has failed. `error` is why the undo started.
+    #[must_use]
+    pub fn compensation_error(&self) -> Option<&str> {
+        let step = self.steps.iter().find(|it| Some(&it.id) == self.failed_step.as_ref())?;
+        step.error.as_deref().filter(|_| self.state == FlowState::CompensationFailed)
+    }
 }
 
 /// An event in the history of an instance.
@@ -125,6 +137,18 @@ impl Flow {
         instance.error = result.err().map(|it| it.to_string());
         instance.verbs.retain(|verb| *verb == "terminate");
         Ok(instance)
+    }
+
+    /// The [`Instance::compensation_error`], or else the [`Instance::error`]. Unlike [`Self::get`],
+    /// it examines no queue.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn last_error(&self, id: &str) -> Result<Option<String>> {
+        let history = Box::pin(self.load_cached(self.key(id))).await?;
+        let instance = self.instance(history, Vec::new());
+        let of_compensation = instance.compensation_error().map(str::to_owned);
+        Ok(of_compensation.or(instance.error))
     }
 
     /// Waits until an instance is finished or needs an operator, also through an outage. Cancel-safe.
@@ -219,6 +243,7 @@ impl Flow {
             now: read_time,
             failed_step: progress.failed_step().map(|it| progress.steps[it].status.id.clone()),
             verbs: progress.verbs(is_overdue),
+            signals: progress.awaited_signals(),
             steps: progress.statuses(),
             is_past_pivot: progress.is_past_pivot,
             is_overdue,

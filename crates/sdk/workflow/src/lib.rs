@@ -41,7 +41,7 @@ mod worker;
 
 pub use bulk::{Bulk, NotSent};
 pub use decide::Outcome;
-pub use definition::Definition;
+pub use definition::{Definition, StepOutline};
 pub use event::{FlowEvent, Purpose, Rejection, Scheduled, check_integers};
 pub use flow::{Applied, Flow};
 pub use instance::{Entry, Instance};

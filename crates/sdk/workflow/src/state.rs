@@ -68,7 +68,9 @@ impl FlowState {
         matches!(self, Self::Running | Self::Stopping | Self::Paused)
     }
 
-    pub(crate) const fn verbs(self) -> &'static [&'static str] {
+    /// The verbs that an instance in this state can accept. An overdue one also accepts `retry`.
+    #[must_use]
+    pub const fn verbs(self) -> &'static [&'static str] {
         match self {
             Self::Pending | Self::Running => &["signal", "cancel", "terminate"],
             Self::Stopping => &["signal", "cancel", "undo", "terminate"],

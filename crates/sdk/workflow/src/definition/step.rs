@@ -24,7 +24,7 @@ pub(crate) struct Step {
     pub(crate) for_each: Option<Expression>,
     compensation: Option<Compensation>,
     pivot: Option<bool>,
-    timeout: Option<Millis>,
+    pub(super) timeout: Option<Millis>,
     attempts: Option<u32>,
     pauses: Option<Vec<Millis>>,
     pub(crate) sleep: Option<Millis>,

@@ -4,6 +4,7 @@ use super::Progress;
 use crate::event::Rejection;
 use crate::request::Verb;
 use crate::state::FlowState;
+use crate::step::StepState;
 
 /// Maximum number of signals per instance. It bounds the history, which is read at every step.
 const SIGNALS_MAX: usize = 100;
@@ -12,6 +13,17 @@ const VERBS: [&str; 6] = ["signal", "cancel", "retry", "skip", "undo", "terminat
 impl Progress {
     pub(crate) fn verbs(&self, is_overdue: bool) -> Vec<&'static str> {
         VERBS.into_iter().filter(|verb| self.check_state(verb, is_overdue).is_ok()).collect()
+    }
+
+    /// The signal of each step that can still consume one. A failed step can after a retry.
+    pub(crate) fn awaited_signals(&self) -> Vec<String> {
+        use StepState::{Failed, Pending, Running};
+        let steps = self.definition.leaves().zip(&self.steps).filter(|(_, step)| {
+            self.state.verbs().contains(&"signal")
+                && !step.is_passed_over
+                && matches!(step.status.state, Pending | Running | Failed)
+        });
+        steps.filter_map(|(definition, _)| definition.signal.clone()).collect()
     }
 
     pub(crate) fn check_verb(
