@@ -66,6 +66,8 @@ DIALOGS = {
     "purge": "/queues/inspections a[href*=purge]",
     "dead-letter": "/queues/inspections/records?topic=permits a[href*='/dead-letter?']",
     "skip": "/flows/patient-admission/instance?key=4712 a[href*=skip]",
+    "start": "/flows/patient-admission a[href$='/start']",
+    "signal": "/flows/patient-admission/instance?key=4710 a[href*=signal]",
     "retry-all": "/flows/patient-admission?state=COMPENSATION_FAILED a[href*=retry]",
     "register": "/schemas a[href*=register-schema]",
 }

@@ -138,6 +138,7 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         a_stream_is_the_same_in_the_command_and_in_the_timeline
         a_saga_opens_at_its_failed_step
         paused_instances_are_counted_and_repaired_as_previewed
+        an_instance_is_started_signalled_and_retried_from_its_row
         a_claimed_user_is_never_shown_as_the_author
     }
     plain.cluster.end();

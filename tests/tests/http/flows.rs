@@ -76,7 +76,10 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
     until("the failed compensation", WAIT, async || {
         check(&operator, "doctor --interval 10ms => 1 failed compensation in 1 instance: stuck")
             .await?;
-        plain.at(1).get("/flows/admission").await?.is(200, "stuck compensation failed")
+        let list = plain.at(1).get("/flows/admission").await?;
+        list.is(200, "stuck compensation failed")?.is(200, "the hold is locked")?;
+        let page = plain.at(1).get("/flows/admission/instance?key=stuck").await?;
+        page.is(200, "The undo has failed: the hold is locked")
     })
     .await?;
     let skip = preview(plain, "/flows/admission/send", "key=stuck&verb=skip", "check-bed").await?;
@@ -99,7 +102,8 @@ pub(super) async fn paused_instances_are_counted_and_repaired_as_previewed(
         page.is(200, "is paused in 3 instances")?.is(200, "unfinished 2 overdue 0 paused 2")
     })
     .await?;
-    ensure!(list.body.contains("key=a2") && !list.body.contains("key=b1"), "{list}");
+    ensure!(list.body.contains("Select a2") && !list.body.contains("Select b1"), "{list}");
+    ensure!(list.body.contains("instance?key=b1"), "the finding has no link: {list}");
     for bad in ["?state=asleep", "?older=soon", "?cursor=x", "/send-all?verb=skip"] {
         plain.at(1).get(&format!("/flows/dues{bad}")).await?.is(400, "")?;
     }
@@ -121,6 +125,46 @@ pub(super) async fn paused_instances_are_counted_and_repaired_as_previewed(
     let page = plain.at(2).get("/flows/dues/instance?key=a1").await?;
     page.is(200, "counted as done")?.is(200, "Output [7]")?.is(200, "skip anonymous accepted")?;
     Ok(())
+}
+
+pub(super) async fn an_instance_is_started_signalled_and_retried_from_its_row(
+    plain: &Plain,
+) -> Result<()> {
+    let flow = Flow::new(&Bus::new(plain.client.clone()), "loans");
+    let definition = "{flow: loans, steps: [{id: pay, action: pay, on_failure: pause, if: input == 1}, \
+                      {id: sign, signal: signed, timeout: 1d}]}";
+    Box::pin(flow.apply(definition)).await?;
+    let fail = async |_: Task<u32>| Err::<(), _>(Nack::dead_letter("the bank is down"));
+    let _running = flow.worker().action("pay", fail).start();
+    pause(&flow, &["a", "b"]).await?;
+
+    let start = preview(plain, "/flows/loans/start", "key=new&input=2", "1: pay, sign").await?;
+    for _ in 0..2 {
+        start.confirm("", 200, "Started loans/new").await?;
+    }
+    for (path, text) in [
+        ("", "loans 1 2 0 0"),
+        ("/loans", "waits for the signal signed"),
+        ("/loans/start?key=new&step=preview", "Use another key"),
+        ("/loans/send?key=new&verb=signal", "Signal signed"),
+        ("/loans/send?key=new&verb=signal&signal=singed&step=preview", "Awaited signals: signed"),
+        ("/loans/send-all?verb=signal&signal=singed&step=preview", "Awaited signals: signed"),
+        ("/loans/send-all?verb=retry&picked=1", "No unfinished instance matches"),
+    ] {
+        let path = format!("/flows{path}");
+        until(&path, WAIT, async || plain.at(1).get(&path).await?.is(200, text)).await?;
+    }
+
+    let unpicked = flow.status("b").await?;
+    let fields = "verb=retry&picked=1&pick=a&pick=new";
+    let retry = preview(plain, "/flows/loans/send-all", fields, "allows no retry: new").await?;
+    retry.confirm("", 200, "Sent to 1 instance.").await?;
+    ensure!(flow.status("a").await?.revision > unpicked.revision);
+    ensure!(flow.status("b").await? == unpicked);
+
+    let fields = "key=new&verb=signal&signal=signed";
+    let signal = preview(plain, "/flows/loans/send", fields, "completes the step").await?;
+    signal.confirm("", 200, "The state is now completed").await.map(drop)
 }
 
 async fn pause(flow: &Flow, keys: &[&str]) -> Result<()> {

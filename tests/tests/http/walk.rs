@@ -75,7 +75,7 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
             Some("edit") => format!("value={}", encoded(&json!([HOSTILE]).to_string())),
             Some("set" | "dead-letter") => format!("topic={topic}&lock=2m&reason={hostile}"),
             Some("publish") => format!("key={hostile}&value=1"),
-            Some("stream" | "instance" | "send" | "send-all") => {
+            Some("stream" | "instance" | "start" | "send" | "send-all") => {
                 format!("key={hostile}&verb=cancel")
             }
             Some("history") => format!("key={hostile}&topic={topic}"),

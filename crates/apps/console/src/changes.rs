@@ -29,6 +29,8 @@ enum Outcome {
     Working(Markup, &'static str),
     /// What has happened, and the page that shows it. The default is the current page.
     Done(Markup, Option<Url>),
+    /// Like `Done`, but a part of the work is left.
+    PartlyDone(Markup, Url),
 }
 
 impl Outcome {
@@ -119,6 +121,12 @@ impl<'v> Change<'v> {
                         div.buttons {
                             button name="step" value=(step) data-continue hidden {}
                             button #stop .button type="button" { "Stop" }
+                        }
+                    }
+                    Ok(Some(Outcome::PartlyDone(text, url))) => {
+                        (Tone::Warning.notice(text))
+                        div.buttons {
+                            a #done .button.primary href=(url) { "Show what is left" }
                         }
                     }
                     Ok(Some(Outcome::Done(text, url))) => {

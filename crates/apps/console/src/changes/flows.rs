@@ -1,6 +1,7 @@
 //! Sends a signal or an operator's verb to an instance.
 
 pub(crate) mod bulk;
+pub(crate) mod start;
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
@@ -22,7 +23,12 @@ const REQUEST_ID: &str = "request";
 
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
-    let (change, carried) = dialog(viewer, &["key", "state"]);
+    let signals = if viewer.text("verb") == "signal" {
+        Box::pin(flow.get(&viewer.text("key"))).await?.signals
+    } else {
+        Vec::new()
+    };
+    let (change, carried) = dialog(viewer, &["key", "state"], &signals);
     let act = async |is_confirmed: bool| {
         let verb = parse_verb(viewer)?;
         let instance = Box::pin(flow.get_even_if_undefined(&viewer.text("key"))).await?;
@@ -35,6 +41,10 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
 }
 
 fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
+    if let Some(warning) = signal_warning(verb, &instance.signals, "this instance") {
+        return Outcome::Preview(warning, None);
+    }
+
     let is_allowed = instance.verbs.contains(&verb.name());
     let outcome = if is_allowed { effect(verb) } else { "is not possible in that state" };
     let preview = html! {
@@ -55,6 +65,15 @@ fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
         (hidden(REQUEST_ID, random_text()))
     };
     Outcome::Preview(preview, is_allowed.then(|| label(verb.name()).to_owned()))
+}
+
+/// Warns of a signal that is not among those for which `subject` waits.
+fn signal_warning(verb: &Verb, signals: &[String], subject: &str) -> Option<Markup> {
+    let Verb::Signal { name, .. } = verb else { return None };
+    let awaited = if signals.is_empty() { "none".to_owned() } else { signals.join(", ") };
+    let text =
+        format!("No step of {subject} waits for \"{name:.64}\". Awaited signals: {awaited}.");
+    (!signals.contains(name)).then(|| Tone::Warning.notice(text))
 }
 
 /// What the effect of a verb depends on. Other progress since the preview is harmless.
@@ -79,9 +98,9 @@ async fn apply(viewer: &Viewer, flow: &Flow, instance: &Instance, verb: Verb) ->
 
 /// The dialog of a verb, whose target is in the named parameters. Also returns the hidden fields that
 /// each outcome must have. There are none if the dialog's own fields carry the target.
-fn dialog<'v>(viewer: &'v Viewer, target: &[&str]) -> (Change<'v>, Markup) {
+fn dialog<'v>(viewer: &'v Viewer, target: &[&str], signals: &[String]) -> (Change<'v>, Markup) {
     let target = html! { (viewer.hidden(target)) (viewer.hidden(&["verb"])) };
-    let (fields, carried) = match fields(viewer) {
+    let (fields, carried) = match fields(viewer, signals) {
         Some(fields) => (Some(html! { (target) (fields) }), html! {}),
         None => (None, target),
     };
@@ -91,12 +110,12 @@ fn dialog<'v>(viewer: &'v Viewer, target: &[&str]) -> (Change<'v>, Markup) {
     (Change { is_destructive, ..Change::new(viewer, label(&verb), fields) }, carried)
 }
 
-fn fields(viewer: &Viewer) -> Option<Markup> {
+fn fields(viewer: &Viewer, signals: &[String]) -> Option<Markup> {
     // A skipped compensation has no output.
     let is_paused = matches!(viewer.text("state").parse::<FlowState>(), Ok(FlowState::Paused));
     match viewer.text("verb").as_str() {
         "signal" => Some(html! {
-            (input("Signal", "signal", &viewer.text("signal"), "approved"))
+            (signal_list(viewer.text("signal").trim(), signals))
             (area("Data", "data", &viewer.text("data"), "JSON", 4))
         }),
         "skip" if is_paused => {
@@ -104,6 +123,26 @@ fn fields(viewer: &Viewer) -> Option<Markup> {
         }
         "cancel" | "terminate" => Some(input("Reason", "reason", &viewer.text("reason"), "none")),
         _ => None,
+    }
+}
+
+/// The chosen signal stays selected even if it is not awaited, so that no other one is sent.
+fn signal_list(chosen: &str, signals: &[String]) -> Markup {
+    let mut names: Vec<&str> = Vec::new();
+    for name in signals.iter().map(String::as_str).chain([chosen]) {
+        if !name.is_empty() && !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    html! {
+        label {
+            "Signal"
+            select name="signal" {
+                @for name in names {
+                    option value=(name) selected[name == chosen] { (name) }
+                }
+            }
+        }
     }
 }
 

@@ -207,8 +207,26 @@ pub(super) fn finding(finding: &Finding) -> Markup {
             (separator)
             (finding.what)
         }
-        p.muted { (parts::sentence(&finding.advice)) }
+        p.muted { (advice(finding)) }
     })
+}
+
+/// For instances, links replace the commands that the doctor advises.
+fn advice(finding: &Finding) -> Markup {
+    let (Place::Flow(flow), [_, ..]) = (&finding.place, finding.instances.as_slice()) else {
+        return parts::sentence(&finding.advice);
+    };
+    let links = finding.instances.iter().map(|key| shown::link(&Url::instance(flow, key), key));
+    html! {
+        "See " (shown::list(links)) ". "
+        @if flows::selection(finding).is_some() {
+            "Fix the cause, and then "
+            a href=(url(finding)) { "repair the instances" }
+            "."
+        } @else {
+            "The space is freed one retention time after the instance ends."
+        }
+    }
 }
 
 #[cfg(test)]

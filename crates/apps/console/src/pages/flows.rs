@@ -1,32 +1,36 @@
 //! The list of flows, and the instances of one flow.
 
+pub(crate) mod counts;
 pub(crate) mod filter;
+mod rows;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::finding::Finding;
 use quipu_insight::{doctor, flows, queues};
-use quipu_workflow::{Counts, Filter, Flow, FlowState, Listing};
+use quipu_workflow::{Counts, Definition, Filter, Flow, FlowState, Listing, Summary};
 
-use self::filter::{OVERDUE, PARAMETERS, STEP, UNFINISHED};
+use self::filter::{OVERDUE, PARAMETERS, PICKED, STEP, UNFINISHED};
 use super::findings::finding;
 use super::instance::{label, permissions};
 use crate::parts::{self, ROWS, Tab, Tone, row};
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Style, Viewer};
+use crate::{picks, shown};
 
-/// After this time, a page is shown without the counts of a flow.
+/// After this time, a page is shown without the counts of a flow, or the errors of its instances.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
+const READS_IN_FLIGHT: usize = 8;
+/// The verbs for checked rows. Unlike the others, they mean the same at every step.
+pub(crate) const PICK_VERBS: [&str; 2] = ["retry", "cancel"];
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let header = parts::header(None, "Flows", "quipu flow list", "");
     let queues = queues::list(&viewer.client().queues(), None).await?;
-    let mut statuses = flows::list(viewer.client(), &queues).await?;
+    let statuses = flows::list(viewer.client(), &queues).await?;
     if statuses.is_empty() {
         let text =
             "A flow is a saga: it runs steps, and undoes them in reverse order if one fails.";
@@ -34,50 +38,39 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
         return Reply::live("Flows", html! { (header) (empty) });
     }
 
-    let findings = findings(viewer, statuses.iter().map(|it| it.flow.as_str()).collect()).await;
-    statuses.sort_by_key(|it| it.state.urgency());
-    let pager = parts::keep_page(viewer, &mut statuses)?;
-    let rows = join_all(statuses.iter().map(|it| flow_row(viewer, it))).await;
+    let names = Vec::from_iter(statuses.iter().map(|it| it.flow.clone()));
+    let all = Filter::default();
+    let (findings, counts) = futures::join!(
+        Box::pin(findings(viewer, names.iter().map(String::as_str).collect())),
+        Box::pin(counts::of_all(viewer, &names, &all)),
+    );
+    let notice = counts::unknown_notice(&counts);
 
-    let columns = [
-        "Flow",
-        "Unfinished|num m",
-        "Stuck|num s",
-        "Overdue|num s",
-        "Finished|num m wide",
-        "Queues|l wide",
-    ];
+    let mut counted = Vec::from_iter(statuses.iter().zip(counts));
+    counted.sort_by_key(|(it, counts)| (counts::urgency(counts.as_ref()), it.state.urgency()));
+    let pager = parts::keep_page(viewer, &mut counted)?;
+    let rows = counted.iter().map(|(it, counts)| flow_row(it, counts.as_ref()));
+
+    let mut columns = counts::COLUMNS.to_vec();
+    columns.extend(["Completed|num m wide", "Failed|num s wide", "Queues|l wide"]);
     let body = html! {
         (header)
         @for it in &findings { (finding(it)) }
+        (notice)
         (parts::table("Flows", &columns, rows))
         (pager)
     };
     Reply::page("Flows", Refresh::MODERATE, body)
 }
 
-async fn flow_row(viewer: &Viewer, status: &flows::Status) -> Vec<Markup> {
-    let link = shown::link(&Url::flow(&status.flow), &status.flow);
-    let queues = super::queues::state(status.state);
-    let Some(counts) = count(viewer, &status.flow, &Filter::default()).await else {
-        let unknown = shown::unknown();
-        return row![link, unknown, unknown, unknown, unknown, queues];
-    };
+fn flow_row(status: &flows::Status, counts: Option<&Counts>) -> Vec<Markup> {
+    let completed = counts.map(|it| it.of(FlowState::Completed));
+    let failed = counts.map(|it| sum(it, FlowState::is_finished) - it.of(FlowState::Completed));
 
-    let finished = sum(&counts, FlowState::is_finished);
-    let unfinished = shown::number(counts.total - finished);
-    let stuck = marked(sum(&counts, FlowState::is_stuck), Tone::Broken);
-    let overdue = marked(counts.overdue, Tone::Warning);
-    row![link, unfinished, stuck, overdue, shown::number(finished), queues]
-}
-
-/// A number that should be 0.
-fn marked(count: u64, tone: Tone) -> Markup {
-    if count > 0 {
-        tone.status(shown::number(count))
-    } else {
-        html! { "0" }
-    }
+    let mut cells = counts::cells(&status.flow, counts);
+    cells.extend([completed, failed].map(|it| shown::or_unknown(it.map(shown::number))));
+    cells.push(super::queues::state(status.state));
+    cells
 }
 
 fn sum(counts: &Counts, is_counted: fn(FlowState) -> bool) -> u64 {
@@ -121,44 +114,79 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let any_state =
         Filter { state: None, is_unfinished: false, is_overdue: false, ..filter.clone() };
-    let (counts, findings, description) = futures::join!(
-        count(viewer, name, &any_state),
+    let (counts, findings, latest, instances) = futures::join!(
+        Box::pin(count(viewer, name, &any_state)),
         Box::pin(findings(viewer, vec![name])),
-        Box::pin(description(&flow)),
+        Box::pin(flow.definition()),
+        Box::pin(instances(viewer, &flow, &listing.instances)),
     );
 
-    let queues = html! { a.button href=(Url::topic(flow.store()).join("queues")) { "Queues" } };
+    // A missing definition must not hide the instances, which can still be terminated.
+    let description = match &latest {
+        Ok((version, definition)) => description(*version, definition),
+        Err(error) => Tone::Warning.notice(parts::sentence(&error.to_string())),
+    };
+    let has_signals = latest.as_ref().is_ok_and(|(_, it)| !it.signals().is_empty());
+    let mut verbs = bulk_verbs(&filter).to_vec();
+    verbs.retain(|verb| match *verb {
+        "signal" => has_signals,
+        "skip" => filter.step.is_some(),
+        _ => true,
+    });
+
+    let start = Url::flow(name).join("start");
+    let start_needs = permissions(&flow, "start");
+    let buttons = html! {
+        a.button href=(Url::topic(flow.store()).join("queues")) { "Queues" }
+        @if latest.is_ok() { (viewer.button("Start", Style::Plain, &start, &start_needs).await) }
+    };
     let body = html! {
-        (parts::header(Some(("Flows", "/flows")), name, &filter::command(viewer), queues))
+        (parts::header(Some(("Flows", "/flows")), name, &filter::command(viewer), buttons))
         (description)
         @for it in &findings { (finding(it)) }
+        (counts::unknown_notice(std::slice::from_ref(&counts)))
         (tabs(viewer, &filter, counts.as_ref()))
-        (filter::form(viewer))
-        div #tools .tools {
-            (parts::key_form(&Url::flow(name).join("instance"), "Open an instance by its key"))
-            @if !listing.instances.is_empty() { (bulk_buttons(viewer, &flow, &filter).await) }
+        details #find .more open[filter::is_narrowed(viewer)] {
+            summary { "Find by key, step, tenant or age" }
+            (filter::form(viewer))
+            div #tools .tools {
+                (parts::key_form(&Url::flow(name).join("instance"), "Open an instance by its key"))
+            }
         }
         @if let (Some(state), Some(counts)) = (filter.state, &counts) {
             (steps(viewer, state, counts))
         }
-        (instances(name, &listing))
+        @if !listing.instances.is_empty() && !verbs.is_empty() {
+            div #bulk .tools {
+                span.muted { "For all that match:" }
+                (bulk_buttons(viewer, &flow, &verbs, false).await)
+            }
+        }
+        (instances)
         (pager(viewer, &listing))
     };
     Reply::page(name, Refresh::MODERATE, body)
 }
 
-/// A missing definition must not hide the instances, which can still be terminated.
-async fn description(flow: &Flow) -> Markup {
-    match flow.definition().await {
-        Err(error) => Tone::Warning.notice(parts::sentence(&error.to_string())),
-        Ok((version, definition)) => html! {
-            p.muted {
-                "Version " (version)
+fn description(version: u64, definition: &Definition) -> Markup {
+    let outline = definition.outline();
+    let rows = outline.iter().map(|step| {
+        let undo = html! {
+            @if let Some(action) = &step.compensation { code { (action) } " " }
+            @if step.is_pivot { span.muted { "point of no return" } }
+        };
+        row![step.id, parts::sentence(&step.text), undo]
+    });
+    html! {
+        details #definition .more {
+            summary {
+                (shown::counted(outline.len(), "step")) " · Version " (version)
                 @for text in definition.name.iter().chain(&definition.description) {
                     " · " (text)
                 }
             }
-        },
+            (parts::table("Definition", &["Step|mono", "What it does|lines", "Undo|lines"], rows))
+        }
     }
 }
 
@@ -233,57 +261,51 @@ fn bulk_verbs(filter: &Filter) -> &'static [&'static str] {
     }
 }
 
-async fn bulk_buttons(viewer: &Viewer, flow: &Flow, filter: &Filter) -> Markup {
+/// Whether a verb suits an instance, as far as its label shows.
+pub(crate) fn accepts(state: FlowState, is_overdue: bool, verb: &str) -> bool {
+    state.verbs().contains(&verb) || (is_overdue && verb == "retry")
+}
+
+fn is_pickable(instance: &Summary) -> bool {
+    PICK_VERBS.iter().any(|verb| accepts(instance.state, instance.is_overdue, verb))
+}
+
+async fn bulk_buttons(viewer: &Viewer, flow: &Flow, verbs: &[&str], is_for_picks: bool) -> Markup {
     let url = Url::flow(flow.name()).join("send-all").keep(&viewer.query, &PARAMETERS);
-    let verbs = bulk_verbs(filter);
+    let url = url.with_flag(PICKED, is_for_picks);
     html! {
-        @if !verbs.is_empty() {
-            span.muted { "For all that match:" }
-        }
         @for verb in verbs {
             @let needs = permissions(flow, verb);
-            (viewer.button(label(verb), Style::Plain, &url.with("verb", verb), &needs).await)
+            @let style = if *verb == "retry" { Style::Primary } else { Style::Plain };
+            (viewer.button(label(verb), style, &url.with("verb", verb), &needs).await)
         }
     }
 }
 
-fn instances(flow: &str, listing: &Listing) -> Markup {
-    if listing.instances.is_empty() {
+async fn instances(viewer: &Viewer, flow: &Flow, listed: &[Summary]) -> Markup {
+    if listed.is_empty() {
         let text = "An instance is one run of the flow.";
-        return parts::empty(
-            "flows",
-            "No such instances",
-            text,
-            &format!("quipu flow start {flow}"),
-        );
+        let command = format!("quipu flow start {}", flow.name());
+        return parts::empty("flows", "No such instances", text, &command);
     }
 
-    let rows = listing.instances.iter().map(|instance| {
-        let link = shown::link(&Url::instance(flow, &instance.key), &instance.key);
-        let state = html! {
-            (status(instance.state))
-            @if instance.is_overdue { " " (Tone::Warning.status("overdue")) }
-        };
-        let step = instance.step.as_deref().unwrap_or_default();
-        let tenant = instance.tenant.as_deref().unwrap_or_default();
-        let version = html! { @if instance.version > 0 { (instance.version) } };
-        row![link, state, step, tenant, version, shown::time(instance.started_at)]
-    });
-    let columns = [
-        "Instance",
-        "State",
-        "Step|mono",
-        "Tenant|m wide",
-        "Version|num s wide",
-        "Started|time mono",
-    ];
-    parts::table("Instances", &columns, rows)
+    let mut verbs = PICK_VERBS.to_vec();
+    verbs.retain(|verb| listed.iter().any(|it| accepts(it.state, it.is_overdue, verb)));
+    let has_picks = !verbs.is_empty() && !viewer.is_read_only;
+    let table = rows::table(viewer, flow, listed, has_picks).await;
+    if !has_picks {
+        return table;
+    }
+    picks::around(bulk_buttons(viewer, flow, &verbs, true).await, table)
 }
 
 fn pager(viewer: &Viewer, listing: &Listing) -> Markup {
     let url = viewer.url(&PARAMETERS);
     html! {
         nav.pager aria-label="Pages" {
+            @if listing.cursor.is_some() {
+                span.muted { "More match than these " (listing.instances.len()) }
+            }
             @if viewer.has("cursor") {
                 a.button href=(url) { "Newest instances" }
             }

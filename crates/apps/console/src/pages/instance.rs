@@ -5,6 +5,7 @@ pub(crate) mod history;
 mod requests;
 
 use maud::{Markup, html};
+use quipu_client::TimestampMs;
 use quipu_gateway::Result;
 use quipu_insight::flows;
 use quipu_workflow::{Flow, FlowEvent, FlowState, Instance, StepState, StepStatus, WaitReason};
@@ -46,8 +47,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let parent = Url::flow(flow.name());
     let send = parent.join("send").with("key", key).with("state", state);
+    let verbs = instance.verbs.iter().filter(|it| **it != "signal" || !instance.signals.is_empty());
     let buttons = html! {
-        @for verb in instance.verbs.iter().rev() {
+        @for verb in verbs.rev() {
             @let url = send.with("verb", verb);
             @let needs = permissions(&flow, verb);
             @let style = if *verb == "retry" { Style::Primary } else { Style::Plain };
@@ -115,7 +117,12 @@ fn reason(instance: &Instance) -> Markup {
     html! {
         @if instance.error.is_some() || !instance.waits.is_empty() || instance.is_overdue {
             (tone.notice(html! {
-                @if let Some(error) = &instance.error {
+                @if let Some(error) = instance.compensation_error() {
+                    strong { "The undo has failed: " (shown::cut(error, TEXT_CHARS)) }
+                    @if let Some(cause) = &instance.error {
+                        p { "Why it started: " (shown::cut(cause, TEXT_CHARS)) }
+                    }
+                } @else if let Some(error) = &instance.error {
                     strong { (parts::sentence(&shown::cut(error, TEXT_CHARS))) }
                 }
                 @if instance.is_overdue {
@@ -157,6 +164,7 @@ fn steps(instance: &Instance) -> Markup {
     }
 
     html! {
+        (axis.ruler())
         @for lane in lanes {
             (render_lane(instance, lane, &attempts, &axis))
         }
@@ -280,6 +288,10 @@ fn render_lane(
                 @if let Some(name) = &step.name {
                     dt { "Name" }
                     dd { (name) }
+                }
+                @if let Some(first) = attempts.first() {
+                    dt { "Started" }
+                    dd { (shown::time(TimestampMs::new(first.start))) }
                 }
                 dt { "Action" }
                 dd.mono { (action) }

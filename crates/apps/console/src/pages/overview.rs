@@ -50,6 +50,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (parts::incomplete_notice(&summary))
         }
         (totals(&summary, &cluster))
+        (super::flows::counts::placeholder(&summary))
         @if summary.topics.is_empty() {
             (parts::empty(
                 "topics",

@@ -91,6 +91,9 @@ pub struct Finding {
     pub phrasing: Phrasing,
     pub what: String,
     pub advice: String,
+    /// The keys of the instances that it names, if its place is a flow.
+    #[serde(skip)]
+    pub instances: Vec<String>,
 }
 
 impl Finding {
@@ -103,7 +106,15 @@ impl Finding {
     ) -> Self {
         let what = what.into();
         let advice = advice.into();
-        Self { severity, kind, place, phrasing: Phrasing::Labeled, what, advice }
+        Self {
+            severity,
+            kind,
+            place,
+            phrasing: Phrasing::Labeled,
+            what,
+            advice,
+            instances: Vec::new(),
+        }
     }
 
     /// A finding whose `what` completes a sentence that begins with the place.

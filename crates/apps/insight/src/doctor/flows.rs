@@ -112,7 +112,8 @@ impl Trouble {
         let what = format!("{} in {instances}: {}{others}", self.what, keys.join(", "));
         let advice = format!("see `quipu flow get {id}`, {}", self.remedy);
         let place = Place::Flow(flow.to_owned());
-        Some(Finding::predicate(Severity::Warning, self.kind, place, what, advice))
+        let finding = Finding::predicate(Severity::Warning, self.kind, place, what, advice);
+        Some(Finding { instances: keys.iter().copied().map(str::to_owned).collect(), ..finding })
     }
 }
 
@@ -130,7 +131,8 @@ fn held(flow: &str, holders: &[Holder]) -> Option<Finding> {
         quoted(&format!("{flow}/{}", worst.stream))
     );
     let severity = if worst.is_urgent { Severity::Warning } else { Severity::Note };
-    Some(Finding::predicate(severity, HELD, Place::Flow(flow.to_owned()), what, advice))
+    let finding = Finding::predicate(severity, HELD, Place::Flow(flow.to_owned()), what, advice);
+    Some(Finding { instances: vec![worst.stream.clone()], ..finding })
 }
 
 /// The finding for a flow whose instances the caller may not list.

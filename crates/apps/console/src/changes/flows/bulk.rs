@@ -1,4 +1,4 @@
-//! Sends a verb to the instances that match a filter.
+//! Sends a verb to the instances that match a filter, or whose rows are checked.
 //!
 //! The preview's form lists them, so an instance that matches only later never gets the verb.
 
@@ -7,17 +7,17 @@ use maud::{Markup, html};
 use quipu_client::{Error, ErrorCode};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect;
-use quipu_workflow::{Filter, Flow, Verb};
+use quipu_workflow::{Filter, Flow, FlowState, Status, Summary, Verb};
 
-use super::{REQUEST_ID, details, dialog, parse_verb};
+use super::{REQUEST_ID, details, dialog, parse_verb, signal_warning};
 use crate::changes::{Outcome, hidden};
 use crate::oidc::random_text;
-use crate::pages::flows::{filter, status};
+use crate::pages::flows::{PICK_VERBS, accepts, filter, status};
 use crate::pages::instance::label;
-use crate::parts::{self, Tone, row};
-use crate::shown;
+use crate::parts::{self, ROWS, Tone, row};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
+use crate::{picks, shown};
 
 /// Maximum number of instances in one preview.
 const INSTANCES_MAX: usize = 1_000;
@@ -27,10 +27,18 @@ const BATCH: usize = 25;
 const REASONS_MAX: usize = 5;
 /// The field for each instance that is still to be handled: `REVISION:KEY`.
 const INSTANCE: &str = "instance";
+/// The field that is set if more instances matched than the preview listed.
+const HAS_MORE: &str = "more";
 
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
-    let (change, carried) = dialog(viewer, &filter::PARAMETERS);
+    let signals = if viewer.text("verb") == "signal" {
+        Box::pin(flow.definition()).await?.1.signals()
+    } else {
+        Vec::new()
+    };
+    let target = Vec::from_iter(filter::PARAMETERS.into_iter().chain([filter::PICKED, "pick"]));
+    let (change, carried) = dialog(viewer, &target, &signals);
     let act = async |is_confirmed: bool| {
         let verb = parse_verb(viewer)?;
         let filter = Filter { is_unfinished: true, ..filter::parse(viewer)? };
@@ -40,7 +48,11 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
         }
 
         let bulk = Bulk { viewer, flow: &flow, filter, verb, carried: &carried };
-        if is_confirmed { Box::pin(bulk.apply()).await } else { Box::pin(bulk.preview()).await }
+        if is_confirmed {
+            Box::pin(bulk.apply()).await
+        } else {
+            Box::pin(bulk.preview(&signals)).await
+        }
     };
     change.run(act).await
 }
@@ -53,12 +65,66 @@ struct Bulk<'a> {
     carried: &'a Markup,
 }
 
+/// An instance in a preview.
+struct Target {
+    key: String,
+    revision: u64,
+    state: FlowState,
+    step: Option<String>,
+}
+
 impl Bulk<'_> {
-    async fn preview(&self) -> Result<Outcome> {
+    /// The instances that match, and a notice if there are more.
+    async fn matching(&self) -> Result<(Vec<Target>, Markup)> {
         let listing = self.flow.list(&self.filter, None, INSTANCES_MAX).await?;
-        let instances = &listing.instances;
+        let notice = html! {
+            @if listing.cursor.is_some() {
+                (Tone::Note.notice(format!(
+                    "More instances match. These are the newest {}. \
+                     The command quipu flow {} has no such limit.",
+                    shown::number(listing.instances.len()),
+                    self.verb.name()
+                )))
+                (hidden(HAS_MORE, 1))
+            }
+        };
+        let mut targets = Vec::new();
+        for Summary { key, revision, state, step, .. } in listing.instances {
+            targets.push(Target { key, revision, state, step });
+        }
+        Ok((targets, notice))
+    }
+
+    /// The checked instances whose state allows the verb, and a notice that names the others.
+    async fn picked(&self) -> Result<(Vec<Target>, Markup)> {
+        let keys = picks::picked(self.viewer);
+        let verb = self.verb.name();
+        if keys.len() > ROWS || !PICK_VERBS.contains(&verb) {
+            let why = format!("select at most {ROWS} instances, and retry or cancel them");
+            return Err(Problem::invalid("pick", why));
+        }
+
+        let mut targets = Vec::new();
+        let mut others = Vec::new();
+        for result in join_all(keys.iter().map(|key| self.flow.status(key))).await {
+            let Status { key, revision, state, step, is_overdue, .. } = result?;
+            if accepts(state, is_overdue, verb) {
+                targets.push(Target { key, revision, state, step });
+            } else {
+                others.push(key);
+            }
+        }
+        let text = format!("Left out, because their state allows no {verb}: {}", others.join(", "));
+        Ok((targets, html! { @if !others.is_empty() { (Tone::Note.notice(text)) } }))
+    }
+
+    async fn preview(&self, signals: &[String]) -> Result<Outcome> {
+        let is_picked = self.viewer.has(filter::PICKED);
+        let (instances, notice) =
+            if is_picked { self.picked().await? } else { self.matching().await? };
         if instances.is_empty() {
-            return Ok(Outcome::Preview(html! { p { "No unfinished instance matches." } }, None));
+            let text = html! { p { "No unfinished instance matches." } (notice) };
+            return Ok(Outcome::Preview(text, None));
         }
 
         let counted = shown::counted(instances.len(), "instance");
@@ -69,23 +135,24 @@ impl Bulk<'_> {
         let preview = html! {
             dl {
                 dt { "Selection" }
-                dd.mono { (filter::command(self.viewer)) }
+                @if is_picked {
+                    dd { "The checked rows" }
+                } @else {
+                    dd.mono { (filter::command(self.viewer)) }
+                }
                 (details(&self.verb))
             }
             div.scroll tabindex="0" {
                 (parts::table("Selected instances", &["Instance|mono", "State", "Step|mono"], rows))
             }
-            @if listing.cursor.is_some() {
-                (Tone::Note.notice(format!(
-                    "More instances match. These are the newest {counted}. \
-                     The command quipu flow {} has no such limit.",
-                    self.verb.name()
-                )))
+            (notice)
+            @if let Some(unknown) = signal_warning(&self.verb, signals, "the latest version") {
+                (unknown)
             }
             (Tone::Warning.notice(parts::sentence(&warning)))
             (self.carried)
             (hidden(REQUEST_ID, random_text()))
-            @for it in instances {
+            @for it in &instances {
                 (hidden(INSTANCE, format!("{}:{}", it.revision, it.key)))
             }
         };
@@ -97,21 +164,45 @@ impl Bulk<'_> {
         let listed = Vec::from_iter(viewer.query.values(INSTANCE));
         let (batch, rest) = listed.split_at(listed.len().min(BATCH));
         let mut tally = Tally::of(viewer)?;
-        self.send_batch(batch, &mut tally).await?;
+        let total = tally.handled() + listed.len() as u64;
+        if let Err(mut problem) = self.send_batch(batch, &mut tally).await {
+            let sent = shown::number(tally.sent);
+            let all = shown::counted(total, "instance");
+            problem.detail = format!("stopped after {sent} of {all}: {}", problem.detail);
+            return Err(problem);
+        }
 
         if rest.is_empty() {
-            let url = Url::flow(self.flow.name()).keep(&viewer.query, &filter::PARAMETERS);
-            return Ok(Outcome::done(tally.text(), Some(url)));
+            return Ok(self.result(&tally));
         }
         let progress = html! {
+            progress value=(tally.handled()) max=(total) aria-label="Handled" {}
             (tally.text())
             p.muted { (shown::number(rest.len())) " to go." }
             (self.carried)
-            (viewer.hidden(&[REQUEST_ID]))
+            (viewer.hidden(&[REQUEST_ID, HAS_MORE]))
             (tally.fields())
             @for it in rest { (hidden(INSTANCE, it)) }
         };
         Ok(Outcome::Working(progress, "apply"))
+    }
+
+    fn result(&self, tally: &Tally) -> Outcome {
+        let url = Url::flow(self.flow.name()).keep(&self.viewer.query, &filter::PARAMETERS);
+        let has_more = self.viewer.has(HAS_MORE);
+        let text = html! {
+            (tally.text())
+            @if has_more {
+                p { strong { "More instances match, and got nothing. Repeat this for them." } }
+            }
+            @if tally.sent > 0 && matches!(self.verb, Verb::Retry) {
+                p { "A retry can fail again. The flow's page shows how they end." }
+            }
+        };
+        if has_more || tally.rejected > 0 || tally.sent == 0 {
+            return Outcome::PartlyDone(text, url);
+        }
+        Outcome::done(text, Some(url))
     }
 
     /// Fails after an error that is not about one instance, or whose effect is unknown.
@@ -130,16 +221,16 @@ impl Bulk<'_> {
         let mut failure = None;
         for result in join_all(calls).await {
             match result {
-                Ok(Some(_)) => tally.sent += 1,
+                Ok(Some(sent)) => {
+                    tally.sent += 1;
+                    tally.unanswered += u64::from(sent.state.is_none());
+                }
                 Ok(None) => tally.changed += 1,
                 Err(error) if is_rejection(&error) => tally.reject(&error),
                 Err(error) => failure = Some(Problem::from(error)),
             }
         }
-        let Some(mut problem) = failure else { return Ok(()) };
-        let sent = shown::counted(tally.sent, "instance");
-        problem.detail = format!("stopped after {sent}: {}", problem.detail);
-        Err(problem)
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -154,6 +245,8 @@ fn is_rejection(error: &Error) -> bool {
 /// The results so far, which each form passes to the next.
 struct Tally {
     sent: u64,
+    /// How many of the sent requests are left to a worker.
+    unanswered: u64,
     changed: u64,
     rejected: u64,
     reasons: Vec<String>,
@@ -164,10 +257,15 @@ impl Tally {
         let count = |name: &str| viewer.get::<u32>(name).map(|it| it.map_or(0, u64::from));
         Ok(Self {
             sent: count("sent")?,
+            unanswered: count("unanswered")?,
             changed: count("changed")?,
             rejected: count("rejected")?,
             reasons: viewer.query.values("why").take(REASONS_MAX).collect(),
         })
+    }
+
+    const fn handled(&self) -> u64 {
+        self.sent + self.changed + self.rejected
     }
 
     fn reject(&mut self, error: &Error) {
@@ -180,6 +278,7 @@ impl Tally {
     fn fields(&self) -> Markup {
         html! {
             (hidden("sent", self.sent))
+            (hidden("unanswered", self.unanswered))
             (hidden("changed", self.changed))
             (hidden("rejected", self.rejected))
             @for reason in &self.reasons { (hidden("why", reason)) }
@@ -189,6 +288,9 @@ impl Tally {
     fn text(&self) -> Markup {
         html! {
             p { "Sent to " (shown::counted(self.sent, "instance")) "." }
+            @if self.unanswered > 0 {
+                p { "For " (shown::number(self.unanswered)) " of them, a worker will accept or reject it." }
+            }
             @if self.changed > 0 {
                 p { (shown::counted(self.changed, "instance")) " no longer matched." }
             }

@@ -13,6 +13,8 @@ pub(crate) const UNFINISHED: &str = "unfinished";
 pub(crate) const OVERDUE: &str = "overdue";
 /// The name `step` is in use for the progress of a change.
 pub(crate) const STEP: &str = "at-step";
+/// Set if a verb is only for the checked rows, so that an empty selection never means all.
+pub(crate) const PICKED: &str = "picked";
 pub(crate) const PARAMETERS: [&str; 5] = ["state", STEP, "prefix", "tenant", "older"];
 
 /// The parameter, the flag of `quipu flow list` and the label of each field.
@@ -56,6 +58,11 @@ pub(crate) fn command(viewer: &Viewer) -> String {
         }
     }
     words.join(" ")
+}
+
+/// Whether a field of [`form`] is filled in.
+pub(super) fn is_narrowed(viewer: &Viewer) -> bool {
+    FIELDS.iter().any(|(name, ..)| viewer.has(name))
 }
 
 pub(super) fn form(viewer: &Viewer) -> Markup {

@@ -128,6 +128,26 @@ impl Axis {
         }
     }
 
+    /// The time since the first attempt, at both ends, and in the middle if the axis is to scale.
+    pub(super) fn ruler(&self) -> Markup {
+        let mut times = self.positions.keys();
+        let (Some(first), Some(last)) = (times.next(), times.next_back()) else { return html! {} };
+        let length_ms = last.abs_diff(*first);
+        let label = |ms: u64| match ms {
+            1_000..10_000 => format!("{:.1} s", ms as f64 / 1_000.0),
+            _ => shown::age(ms),
+        };
+        html! {
+            div.ruler {
+                div.axis {
+                    span { "0 ms" }
+                    @if self.folds.is_empty() { span { (label(length_ms / 2)) } }
+                    span { (label(length_ms)) }
+                }
+            }
+        }
+    }
+
     pub(super) fn legend(&self) -> Markup {
         let lengths =
             Vec::from_iter(self.folds.iter().map(|(start, end)| shown::age(end.abs_diff(*start))));
@@ -142,6 +162,14 @@ impl Axis {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_ruler_has_a_middle_only_if_it_is_to_scale() {
+        let ruler = |end: i64| Axis::of_times(&[0, end].into()).ruler().into_string();
+        assert!(ruler(3_000).contains("<span>1.5 s</span><span>3.0 s</span>"));
+        assert!(ruler(240_000).contains("<span>0 ms</span><span>4 min</span>"));
+        assert_eq!(ruler(0), "");
+    }
 
     #[test]
     fn a_long_wait_leaves_most_of_the_axis_to_the_work() {
