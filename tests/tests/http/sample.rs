@@ -25,6 +25,11 @@ const PAGES: &[(&str, &[&str])] = &[
     ("/flows", &["checkout"]),
     ("/flows/checkout", &["order-1000 completed", "order-1003 compensated", "order-1005 running"]),
     ("/flows/checkout/instance?key=order-1003", &["no carrier delivers", "undo reserve-stock"]),
+    ("/flow-counts", &["payout 0 3 0 0"]),
+    ("/flows/payout", &["paper-mill paused", "the bank was down"]),
+    ("/stores/schedule.office/stream?key=stocktaking", &["Tick"]),
+    ("/topics/shop.jobs/rows", &["StocktakingDue"]),
+    ("/queues/purchasing?topic=shop.supplies", &["behind an earlier record"]),
     ("/schemas", &["OrderPlaced", "SendEmail", "ItemSold"]),
     ("/schemas/OrderPlaced", &["cents"]),
     ("/trace?id=order-1000", &["OrderPlaced", "CardCharged", "PaymentBooked", "SendEmail"]),
@@ -53,6 +58,11 @@ async fn the_sample_fills_every_page_and_continues_after_a_restart() -> Result<(
     }
     // The first ten orders are placed at the start, and the others follow one by one.
     shows("/trace?id=order-1011", &["SendEmail"]).await?;
+
+    let retry = "/flows/payout/send-all";
+    let preview = console.get(&format!("{retry}?state=paused&verb=retry")).await?;
+    console.post(retry, &preview.form(retry)).await?.is(200, "Sent to 3 instances")?;
+    shows("/flows/payout", &["completed 3"]).await?;
 
     let orders = read_all(&node.client().await?, "shop.orders").await?.len();
     node.restart().await?;

@@ -5,6 +5,7 @@
 
 mod checkout;
 mod events;
+mod office;
 mod readers;
 mod storefront;
 
@@ -22,22 +23,24 @@ use quipu_runtime::{OnExit, TaskGroup};
 /// What to look at.
 pub(crate) const HINT: &str = "\
     sample: a shop is running. In the console, open Map, Flows, Groups and Dead letters,\n        \
-    or press / and search for order-1003, whose saga was undone";
+    or press / and search for order-1003, whose saga was undone. Retry repairs the paused payouts";
 
 /// The setting that keeps the failures of handlers out of the terminal. The console shows them.
-pub(crate) const LOG_FILTER: &str =
-    "log.filter=warn,openraft=error,quipu_worker::worker::nack=error,quipu_workflow::worker=error";
+pub(crate) const LOG_FILTER: &str = "\
+    log.filter=warn,openraft=error,quipu_worker::worker::nack=error,quipu_workflow::worker=error,\
+    quipu_workflow::rules::schedule=error";
 
-const TOPICS: [&str; 7] = [
+const TOPICS: [&str; 8] = [
     "shop.views",
     "shop.orders",
     "shop.payments",
     "shop.ledger",
     "shop.shipments",
+    "shop.supplies",
     "shop.emails",
     "shop.emails.dlq",
 ];
-const STORES: [&str; 2] = ["shop.stock", "shop.stock.snapshots"];
+const STORES: [&str; 4] = ["shop.stock", "shop.stock.snapshots", "shop.jobs", "schedule.office"];
 /// The `retention-bytes` of the shop's topics.
 const RETENTION_BYTES: &str = "2MiB";
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
@@ -85,6 +88,9 @@ async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
         readers::analytics(bus("analytics").await?, stop()).boxed_local(),
         readers::accounting(bus("accounting").await?, stop()).boxed_local(),
         readers::mailer(bus("mailer").await?, stop()).boxed_local(),
+        office::treasury(bus("treasury").await?, stop()).boxed_local(),
+        office::scheduler(bus("scheduler").await?, stop()).boxed_local(),
+        office::purchasing(bus("purchasing").await?, stop()).boxed_local(),
     ];
     try_join_all(services).await.map(drop)
 }

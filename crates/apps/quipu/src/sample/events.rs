@@ -66,6 +66,14 @@ pub(super) struct SendEmail {
     pub(super) subject: String,
 }
 
+/// An order that purchasing must send to a supplier.
+#[derive(Event, Serialize, Deserialize, JsonSchema)]
+#[event(topic = "shop.supplies", key = supplier, schema)]
+pub(super) struct OrderSupplies {
+    pub(super) supplier: String,
+    pub(super) items: u32,
+}
+
 /// One item is set aside for an order.
 #[derive(Event, Serialize, Deserialize, JsonSchema)]
 #[event(topic = "shop.stock", store, schema)]
