@@ -53,6 +53,9 @@ pub const SYNC_REPORT: u32 = 0x0138;
 /// Requests the counters and lags of the partitions, groups and queues that a node leads.
 pub const HISTORY_REPORT: u32 = 0x0139;
 
+/// Requests a page of a node's history, for a node that has started.
+pub const HISTORY_PAGE: u32 = 0x013A;
+
 /// Requests that a leader pause some shards for a backup point, and take their views.
 pub const BACKUP_HOLD: u32 = 0x0140;
 
