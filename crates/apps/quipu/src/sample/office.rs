@@ -6,7 +6,7 @@ use futures::FutureExt;
 use quipu_client::{ErrorCode, OffsetAt, Start};
 use quipu_events::{Bus, Event, Nack, Service, State};
 use quipu_workflow::rules::{Orchestrator, Rules};
-use quipu_workflow::{Flow, FlowEvent, Task};
+use quipu_workflow::{Flow, Task};
 use serde_json::json;
 
 use super::events::OrderSupplies;
@@ -40,14 +40,15 @@ pub(super) async fn treasury(bus: Bus, stop: impl Future) -> anyhow::Result<()> 
             return Err(error.into());
         }
     }
-    let worker = flow.worker().state(flow.clone()).action("transfer", transfer);
+    let worker = flow.worker().state(bus).action("transfer", transfer);
     Ok(worker.run_until(stop).await?)
 }
 
 /// Simulates an outage that is over by the time an operator retries.
-async fn transfer(task: Task, State(flow): State<Flow>) -> Result<(), Nack> {
-    let history = Box::pin(flow.get(&task.instance)).await?.history;
-    if history.iter().any(|it| matches!(it.event, FlowEvent::StepRetried { .. })) {
+async fn transfer(task: Task, State(bus): State<Bus>) -> Result<(), Nack> {
+    let streams = bus.client().streams();
+    let history = Box::pin(streams.read_all("flow.payout.events", &task.key, 1)).await?;
+    if history.events.iter().any(|it| it.request_subject() == Some("retry")) {
         return Ok(());
     }
     Err(Nack::dead_letter("the bank was down for maintenance"))
