@@ -23,6 +23,7 @@ mod rules;
 mod schema;
 mod security;
 mod sink;
+mod slips;
 mod stream;
 mod top;
 mod topic;
@@ -115,15 +116,15 @@ impl Invocation {
     where
         W: Into<OsString> + Clone,
     {
-        let arguments = Vec::from_iter(arguments);
+        let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
         let program = || help::program().version(version);
-        let matches = match program().try_get_matches_from(arguments.clone()) {
+        let matches = match program().try_get_matches_from(&arguments) {
             // clap prints the help only if there are no arguments, and counts an environment
             // variable as an argument. Parse again without the variables to get the help.
             Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
-                program().mut_args(|arg| arg.env(None)).try_get_matches_from(arguments)
+                program().mut_args(|arg| arg.env(None)).try_get_matches_from(&arguments)
             }
-            parsed => parsed,
+            parsed => parsed.map_err(|error| slips::with_tip(error, &program(), &arguments)),
         }?;
         if matches.subcommand_name() == Some(help::CONNECTION) {
             return Self::of(["quipu", "help", help::CONNECTION]);

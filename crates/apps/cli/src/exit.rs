@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use quipu_types::ErrorCode;
+use quipu_client::TransportErrorKind;
+use quipu_types::{Effect, ErrorCode};
 
 use crate::args::Global;
 use crate::output;
@@ -65,12 +66,21 @@ pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
     {
         output::note(if failed.is_about_tls() {
             "check --servers, --tls-ca and --tls-cert, or their values in `quipu context list`"
+        } else if failed.attempts.iter().any(|(_, error)| is_other_protocol(error)) {
+            "check --servers: the port accepts connections, but may be the HTTP port (8080) or the \
+             Kafka port (9092); commands need the client port, 9192 by default"
         } else {
             "check --servers and `quipu context list`, or start a node with `quipu dev`"
         });
     }
 
     ExitCode::from(code_of(error))
+}
+
+/// Whether a port accepted the connection, but did not respond to the first request in gRPC.
+fn is_other_protocol(error: &quipu_client::Error) -> bool {
+    let quipu_client::Error::Transport(error) = error else { return false };
+    error.kind == TransportErrorKind::Other && error.effect == Effect::Unknown
 }
 
 /// The exit code of a failure.

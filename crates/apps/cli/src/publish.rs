@@ -210,9 +210,11 @@ impl Template {
                 .await
                 .map_err(with_exit_code)?;
         if self.encoder.is_unconfirmed() {
-            output::note(
-                "warning: the schema registry does not respond, so no schema is looked up",
-            );
+            output::note(&format!(
+                "warning: the cluster did not say in time whether {} has a schema, which can happen \
+                 just after a node fails; the events are published exactly as you gave them",
+                self.topic
+            ));
         }
         Ok(())
     }

@@ -194,7 +194,7 @@ async fn create(
                     return Ok(());
                 }
             }
-            describe(global, admin, description).await
+            describe_created(global, admin, description).await
         }
         Err(error) if if_not_exists && error.code() == Some(ErrorCode::TopicExists) => {
             if is_store && !admin.describe_topic(&name).await?.is_store() {
@@ -209,6 +209,21 @@ async fn create(
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Like [`describe`], but a table omits the default settings.
+async fn describe_created(
+    global: &Global,
+    admin: &Admin,
+    mut topic: TopicDescription,
+) -> anyhow::Result<()> {
+    if global.output != Format::Table {
+        return describe(global, admin, topic).await;
+    }
+    let hint = format!("`quipu topic describe {}` also shows the default settings", topic.name);
+    topic.config.retain(|entry| !entry.is_default || entry.policy.is_some());
+    describe(global, admin, topic).await?;
+    output::line(&global.hint(&hint))
 }
 
 async fn alter(
@@ -344,6 +359,9 @@ async fn describe(
     });
     let header = ["partition", "leader", "replicas", "shard", "start", "end", "bytes"];
     output::table(&header, partitions)?;
+    if topic.config.is_empty() {
+        return Ok(());
+    }
 
     let config = topic.config.iter().map(|entry| {
         let origin = match &entry.policy {

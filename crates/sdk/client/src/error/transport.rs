@@ -169,7 +169,7 @@ impl Error {
         {
             causes.extend(self::causes(source));
         }
-        causes.dedup();
+        causes.dedup_by(|next, kept| kept.ends_with(next.as_str()));
 
         // These codes mean that the request was rejected before the method ran, or that the method
         // does not exist.
