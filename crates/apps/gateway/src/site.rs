@@ -114,6 +114,10 @@ impl Service {
         for (name, value) in HEADERS {
             headers.entry(name).or_insert_with(|| HeaderValue::from_static(value));
         }
+        if pins_tls(exchange.is_encrypted(), exchange.header("host").unwrap_or_default()) {
+            let one_year = HeaderValue::from_static("max-age=31536000");
+            headers.insert("strict-transport-security", one_year);
+        }
         if is_listed && let Some(origin) = origin {
             headers.insert("access-control-allow-origin", origin.clone());
             headers
@@ -179,6 +183,12 @@ impl Service {
     }
 }
 
+/// Whether to tell a browser to use only TLS with this host. That holds for all ports of the host,
+/// so on `localhost` it would lock a developer out of every other local server.
+fn pins_tls(is_encrypted: bool, host: &str) -> bool {
+    is_encrypted && host.split(':').next() != Some("localhost")
+}
+
 /// Removes `prefix`, the path of the public URL, from `path`, unless a proxy has already removed
 /// it.
 fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
@@ -201,4 +211,16 @@ fn preflight(exchange: &Exchange) -> Response {
         ("access-control-max-age", "600"),
     ];
     (StatusCode::NO_CONTENT, headers).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::pins_tls;
+
+    #[test]
+    fn browsers_are_told_to_keep_using_tls_except_on_localhost() {
+        assert!(pins_tls(true, "ops.example.org:8080"));
+        assert!(!pins_tls(false, "ops.example.org:8080"));
+        assert!(!pins_tls(true, "localhost:8080"));
+    }
 }
