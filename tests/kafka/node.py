@@ -199,8 +199,16 @@ class Fixture:
         return until(f"a leader of {topic}", lambda: (it := self.leaders(topic)[partition]) in running and it)
 
     def events(self, topic: str) -> list[dict]:
-        """All events of a topic, as `quipu sub` prints them."""
-        return [json.loads(it) for it in self.quipu("sub", topic, "--from=start", "--until=end", "-o", "json")]
+        """All events of a topic, as `quipu sub` prints them once no open transaction hides any."""
+
+        def complete_read() -> Process | None:
+            program = self.start(["quipu", "sub", topic, "--from=start", "--until=end", "-o", "json"])
+            code = program.child.wait(WAIT)
+            if code in (0, 7):
+                self.programs.remove(program)
+            return None if code == 7 else program
+
+        return [json.loads(it) for it in until(f"the end of the transactions in {topic}", complete_read).finish()]
 
     def positions(self, group: str) -> list[dict]:
         """The owner, committed offset and lag for each partition of a group, if the group exists."""

@@ -1,6 +1,8 @@
 //! Typical mistakes on the command line. Each gets an error that says what to do.
 
 use std::ffi::OsStr;
+use std::io::Read;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
 
 use anyhow::{Result, ensure};
@@ -18,6 +20,7 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
     client.publish(NewRecord::new("fees", "1")).await?;
     let _member = client.subscribe(["fees"]).group("sms").join().await?;
     let peer_port = format!("topic list --servers {}", cluster.nodes()[0].peer_address());
+    let other_port = format!("topic list --servers {}", foreign_port()?);
     for (command, code, text) in [
         ("topic create none -p 0", 2, "0 is not in 1.."),
         ("--version -o xml", 2, "invalid value 'xml'"),
@@ -37,12 +40,26 @@ async fn each_mistake_has_its_exit_code_and_names_its_cause_once() -> Result<()>
         ("topic list --servers 127.0.0.1:1", 5, "Connection refused"),
         ("topic list --servers 127.0.0.1:1", 5, "check --servers"),
         (&peer_port, 5, "not the client port"),
+        (&other_port, 5, "the Kafka port (9092)"),
     ] {
         let ended = operator.run(&command.split(' ').collect::<Vec<_>>()).await?;
         let is_expected = ended.code == Some(code) && ended.stderr.matches(text).count() == 1;
         ensure!(is_expected, "quipu {command}: expected {code} and {text:?} once: {ended:?}");
     }
     every_format_has_an_effect(&operator).await
+}
+
+/// A port that closes each connection after the first bytes of its request.
+fn foreign_port() -> Result<SocketAddr> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    std::thread::spawn(move || {
+        while let Ok((mut connection, _)) = listener.accept() {
+            // More than the greeting of HTTP/2, so that the client has sent its request.
+            drop(connection.read_exact(&mut [0; 100]));
+        }
+    });
+    Ok(address)
 }
 
 async fn every_format_has_an_effect(operator: &Operator) -> Result<()> {

@@ -140,6 +140,7 @@ async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_err
     for partition in 0..6 {
         client.publish(NewRecord::new("fees", "1").partition(partition)).await?;
     }
+    run(&operator, "queue create mail --topic fees").await?.good()?;
     // A position of the reserved group marks a topic as one of dead letters.
     for group in ["billing", dead_letters::GROUP] {
         client.admin().commit_offsets(group, (0..6).map(|it| ("fees", it, 0))).await?;
@@ -168,17 +169,26 @@ async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_err
     let (_, stop) = log.split_once("groups are stopping").context("the node's stop")?;
     ensure!(!stop.contains("ERROR"), "{stop}");
 
-    for (command, text) in [
-        ("dlq list", "cannot count the dead letters of fees/"),
-        ("group lag billing -o raw", "the lag is unknown in partition"),
-        ("group stuck", "the lag is unknown in partition"),
-    ] {
-        until("an error instead of a partial result", WAIT, async || {
-            let ended = run(&operator, command).await?;
-            ensure!(ended.code == Some(5) && ended.stderr.contains(text), "{command}: {ended:?}");
+    let commands = [
+        ("dlq list", 5, "cannot count the dead letters of fees/"),
+        ("group lag billing -o raw", 5, "the lag is unknown in partition"),
+        ("group lag billing -o json", 5, "the lag is unknown in partition"),
+        ("group lag billing", 5, "the lag is unknown in partition"),
+        ("group stuck", 5, "the lag is unknown in partition"),
+        ("queue list -o json", 5, "are incomplete"),
+        ("top --once --interval 100ms -o json", 7, "the result is incomplete"),
+    ];
+    let operator = &operator;
+    let checks = commands.map(|(command, code, text)| {
+        Box::pin(until("an error instead of a partial result", WAIT, move || async move {
+            let ended = run(operator, command).await?;
+            ensure!(
+                ended.code == Some(code) && ended.stderr.contains(text),
+                "{command}: {ended:?}"
+            );
             Ok(())
-        })
-        .await?;
-    }
+        }))
+    });
+    futures::future::try_join_all(checks).await?;
     Ok(())
 }

@@ -110,9 +110,12 @@ async fn check_readers(cluster: &Cluster, client: &Client, expected: &[u64]) -> 
         format!("sub fees --queue {name} --until end -o json"),
         "export fees".to_owned(),
     ] {
-        let ran = operator.run(&Vec::from_iter(command.split(' '))).await?.good()?;
+        let ran = operator.run(&Vec::from_iter(command.split(' '))).await?;
         let is_noted = ran.stderr.contains("an open transaction hides the last 2 offsets");
         ensure!(is_noted != expected.contains(&json!([8])), "quipu {command}: {ran:?}");
+        // A group or a queue gets the hidden records in its next run.
+        let code = if is_noted && !command.contains(&name) { 7 } else { 0 };
+        ensure!(ran.code == Some(code), "quipu {command}: {ran:?}");
         let printed = ran.stdout;
         let lines = printed.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
         let values = lines.iter().filter(|it| it.get("offset").is_some()).map(|it| &it["value"]);

@@ -11,7 +11,7 @@ use quipu_types::named;
 
 use crate::args::{AccessVerb, Deletion, Format, Global, RoleVerb, Roles, TokenVerb, UserVerb};
 use crate::confirm::confirm;
-use crate::exit::{DENIED, Failure};
+use crate::exit::{DENIED, Failure, UNAVAILABLE};
 use crate::output::list;
 use crate::{connect, output, start_point};
 use quipu_insight::access::{created_by, outlasting_token, outlasting_user, token_state};
@@ -212,14 +212,6 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                 .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
 
             warn_if_open(admin).await;
-            if !down_nodes.is_empty() {
-                output::note(&format!(
-                    "warning: the list is incomplete, because {} did not respond; \
-                     `quipu audit tail --kind denial` also shows older denials",
-                    named("node", down_nodes)
-                ));
-            }
-
             list(
                 global,
                 &denials,
@@ -234,7 +226,17 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                         time(denial.last_ms),
                     ]
                 },
-            )
+            )?;
+            if down_nodes.is_empty() {
+                return Ok(());
+            }
+
+            let message = format!(
+                "the list is incomplete, because {} did not respond; \
+                 `quipu audit tail --kind denial` also shows older denials",
+                named("node", down_nodes)
+            );
+            Err(Failure::with_code(UNAVAILABLE, message))
         }
     })
 }

@@ -215,12 +215,14 @@ async fn for_each_chunk(
     let mut chunk = Vec::new();
     let mut count = 0;
     let mut exhausted_count = 0;
+    let mut undecodable_count = 0_u64;
     let mut without_event = Vec::new();
     while count + chunk.len() < selection.count {
         let letter = match open.next().await {
             None => break,
             Some(Err(error @ Error::Undecodable(_))) => {
                 subscribe::report_skipped(&error.to_string());
+                undecodable_count += 1;
                 continue;
             }
             Some(letter) => letter?,
@@ -260,6 +262,11 @@ async fn for_each_chunk(
     }
     if !without_event.is_empty() {
         output::note(&global.hint(&missing_events_hint(&selection.topic, &without_event)));
+    }
+    if undecodable_count > 0 {
+        let letters = output::counted(count, "dead letter");
+        let why = format!("it covers {letters}; {undecodable_count} batch(es) cannot be decoded");
+        return Err(Failure::incomplete(&why));
     }
     Ok(count)
 }

@@ -30,7 +30,7 @@ pub const DENIED: u8 = 4;
 pub const UNAVAILABLE: u8 = 5;
 /// The object to be created already exists, or an object changed concurrently.
 pub const CONFLICT: u8 = 6;
-/// A backup or a restore has finished, but lacks the data that it has listed.
+/// The command has finished, but its result lacks something, which it has named.
 pub const INCOMPLETE: u8 = 7;
 
 impl Failure {
@@ -44,10 +44,21 @@ impl Failure {
         Self { code, message: message.into() }.into()
     }
 
+    /// The failure of a command that has printed only a part of its result.
+    pub fn incomplete(why: &str) -> anyhow::Error {
+        Self::with_code(INCOMPLETE, format!("the result is incomplete: {why}"))
+    }
+
     /// A failure that only sets the exit code, because the command has already reported it.
     pub fn silent(code: u8) -> anyhow::Error {
         Self::with_code(code, "")
     }
+}
+
+/// Fails unless a list has ended, and explains how to continue it.
+pub(crate) fn check_last_page(cursor: Option<&str>) -> anyhow::Result<()> {
+    let Some(cursor) = cursor else { return Ok(()) };
+    Err(Failure::incomplete(&format!("raise -n, or continue with --cursor {cursor}")))
 }
 
 /// Prints the error and returns its exit code.

@@ -4,6 +4,7 @@ mod backup;
 pub mod file;
 mod writer;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -15,6 +16,7 @@ use quipu_types::schema::SchemaGuid;
 
 use crate::args::{Format, Global, TopicExportArgs};
 use crate::exit::{CONFLICT, Failure};
+use crate::transaction::{Hidden, note_hidden_records};
 use crate::{connect, output, start_point};
 use file::Schema;
 use writer::{Counts, Writer};
@@ -25,8 +27,9 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
     let until = start_point::end(&args.until)?;
     ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
 
+    let hidden = Cell::new(Hidden::default());
     let write = async |out: &mut dyn Write| match &args.backup {
-        None => from_cluster(global, &args.topic, from, until, out).await,
+        None => from_cluster(global, &args.topic, from, until, &hidden, out).await,
         Some(location) => backup::export(location, args, from, until, out).await,
     };
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
@@ -49,7 +52,7 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
         }
     }
     ensure!(undecodable == 0, "the export lacks {undecodable} batch(es) that cannot be decoded");
-    Ok(())
+    hidden.get().check(until)
 }
 
 /// Deletes the file after an error. The file of a killed process lacks its last line.
@@ -83,12 +86,13 @@ async fn from_cluster(
     topic: &str,
     from: Start,
     until: End,
+    hidden: &Cell<Hidden>,
     out: &mut dyn Write,
 ) -> anyhow::Result<Counts> {
     let client = connect::client(global).await?;
     let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
     let logs = Box::pin(client.admin().log_starts_and_gaps(topic, &[])).await?;
-    crate::transaction::note_hidden_records(&client, topic).await;
+    hidden.set(note_hidden_records(&client, topic, &[]).await);
     let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
 
     let schema_if_permitted = async |key| match find_schema(&client, key).await {

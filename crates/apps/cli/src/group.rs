@@ -34,8 +34,9 @@ pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
             GroupVerb::Lag { group, watch: None } => {
                 let group = describe_with_all_partitions(&admin, &group).await?;
                 print_lag(global, &group)?;
-                transaction::note_delays_of(&admin, &[group]).await;
-                Ok(())
+                let groups = [group];
+                transaction::note_delays_of(&admin, &groups).await;
+                check_lags(&groups)
             }
             GroupVerb::Lag { group, watch: Some(interval) } => {
                 let refresh = async || {
@@ -168,7 +169,7 @@ fn print_lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
             partition.owner.clone().unwrap_or_else(|| "-".to_owned()),
             optional(partition.committed),
             optional(partition.end),
-            optional(partition.lag),
+            partition.lag.map_or_else(|| "unknown".to_owned(), |lag| lag.to_string()),
             optional(partition.lag_ms.map(duration)),
         ]
     });

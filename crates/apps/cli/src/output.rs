@@ -23,13 +23,6 @@ pub(crate) fn marked_overdue(state: impl ToString, is_overdue: bool) -> String {
     state.to_string() + if is_overdue { " (overdue)" } else { "" }
 }
 
-/// Explains how to continue a list, unless it has ended.
-pub(crate) fn note_next_page(cursor: Option<&str>) {
-    if let Some(cursor) = cursor {
-        note(&format!("there may be more: raise -n, or continue with --cursor {cursor}"));
-    }
-}
-
 /// Prints one line of data. Line breaks in the text are escaped.
 ///
 /// # Errors

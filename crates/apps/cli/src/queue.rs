@@ -54,7 +54,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 let with_backlog = statuses.iter().filter(|it| it.total.backlog > 0);
                 let topics = Vec::from_iter(with_backlog.map(|it| it.topic.as_str()));
                 transaction::note_delays(&client.admin(), &topics, &[]).await;
-                Ok(())
+                check_figures(&statuses)
             }
             QueueVerb::Describe(queue) => {
                 let status = find(&queues, &queue).await?;
@@ -171,6 +171,21 @@ fn show_settings(global: &Global, queue: Queue, is_dry_run: bool) -> anyhow::Res
         output::note(DRY_RUN);
     }
     Ok(())
+}
+
+/// Fails if the totals of a queue lack a partition.
+pub(crate) fn check_figures(statuses: &[Status]) -> anyhow::Result<()> {
+    let partial = statuses.iter().filter(|it| !it.unavailable.is_empty());
+    let names = Vec::from_iter(partial.map(|it| it.queue.clone()));
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "the figures of {} are incomplete, because a leader does not respond: run `quipu doctor`",
+        named("queue", &names)
+    );
+    Err(Failure::with_code(UNAVAILABLE, message))
 }
 
 /// The columns of a list of queues.

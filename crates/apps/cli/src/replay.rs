@@ -10,6 +10,7 @@ use quipu_insight::replay::Replay;
 
 use crate::args::{Format, Global, ReplayArgs};
 use crate::exit::Failure;
+use crate::transaction::note_hidden_records;
 use crate::{connect, output, start_point, subscribe};
 
 /// Runs `quipu replay`.
@@ -20,7 +21,10 @@ pub fn run(global: &Global, args: ReplayArgs) -> anyhow::Result<()> {
         return subscribe::replay(global, args.range, &filter);
     };
 
-    let count = connect::block_on(Box::pin(copy(global, &args, filter, target)))?;
+    connect::block_on(Box::pin(copy(global, &args, filter, target)))
+}
+
+fn print_count(global: &Global, args: &ReplayArgs, target: &str, count: u64) -> anyhow::Result<()> {
     let events = output::counted(count, "event");
     match global.output {
         Format::Json => output::json(
@@ -39,7 +43,7 @@ async fn copy(
     args: &ReplayArgs,
     filter: Filter,
     target: &str,
-) -> anyhow::Result<u64> {
+) -> anyhow::Result<()> {
     let from = args.range.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
     let until = args.range.until.as_deref().map_or(Ok(End::Latest), start_point::end)?;
     anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
@@ -47,7 +51,7 @@ async fn copy(
     let client = connect::in_rack(global, args.range.rack.as_deref()).await?;
     connect::use_cluster_time(&client);
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
-    crate::transaction::note_hidden_records(&client, &args.range.topic).await;
+    let hidden = note_hidden_records(&client, &args.range.topic, &args.range.partitions).await;
     // With `--resume`, ignore `--from`. A relative time such as `@-1h` has advanced since the first
     // run, and could skip records after the resume token.
     extent.narrow(if args.resume.is_some() { Start::Earliest } else { from }, until).await?;
@@ -77,5 +81,8 @@ async fn copy(
             .with_context(|| format!("after {count} events; to continue, add --resume {token}"))?;
         bar.set_position(total - replay.extent.len());
     }
-    Ok(count)
+    bar.finish_and_clear();
+
+    print_count(global, args, target, count)?;
+    hidden.check(until)
 }

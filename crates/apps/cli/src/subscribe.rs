@@ -17,7 +17,7 @@ use quipu_insight::filter::{Content, Filter};
 use crate::args::{Format, Global, RangeArgs, SubArgs};
 use crate::escape::{escaped, escaped_bytes};
 use crate::exit::{FAILED, Failure};
-use crate::transaction::note_hidden_records;
+use crate::transaction::{Hidden, note_hidden_records};
 use crate::{connect, output, start_point};
 
 mod group_end;
@@ -62,7 +62,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
             warn_about_positions(global, &client, group, &args.topic).await;
         }
         if end != End::Never {
-            note_hidden_records(&client, &args.topic).await;
+            note_hidden_records(&client, &args.topic, &[]).await;
         }
         let end = GroupEnd::find(&client, &args.topic, end).await?;
 
@@ -199,21 +199,28 @@ fn print_range(
         }
         let mut records = replay.open_all().await?;
 
-        if end != End::Never {
-            note_hidden_records(&client, &args.topic).await;
-        }
+        let hidden = if end == End::Never {
+            Hidden::default()
+        } else {
+            note_hidden_records(&client, &args.topic, &args.partitions).await
+        };
 
         let decoder = if args.no_decode { None } else { Some(Decoder::new(&client)) };
         let printer = Printer::new(global.output, decoder);
         let mut remaining_events = args.count.unwrap_or(u64::MAX);
         let mut undecodable_batches = 0;
         let mut is_empty = true;
-        let mut stop = pin!(stop_requested());
+        let mut stop = pin!(stop_signal());
+        let mut output_closed = pin!(output::reader_gone());
 
         while remaining_events > 0 {
             let next = tokio::select! {
                 next = records.next() => next,
-                () = &mut stop => None,
+                () = &mut output_closed => return Ok(()),
+                () = &mut stop => {
+                    anyhow::ensure!(end == End::Never, Failure::incomplete("interrupted"));
+                    None
+                }
             };
             let Some(result) = next else { break };
             is_empty = false;
@@ -245,7 +252,7 @@ fn print_range(
         if is_empty && let (Start::Offset(offset), End::Latest) = (start, end) {
             check_start_offset(&client, &args, offset).await?;
         }
-        Ok(())
+        if remaining_events == 0 { Ok(()) } else { hidden.check(end) }
     })
 }
 

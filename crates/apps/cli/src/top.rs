@@ -44,6 +44,8 @@ pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
 
             print(global.output, &View::between(&before, &now))?;
             if args.once {
+                let why = "some figures could not be read; run `quipu doctor`";
+                ensure!(!now.is_partial, Failure::incomplete(why));
                 return Ok(());
             }
             before = now;

@@ -1,6 +1,8 @@
 //! `quipu transaction`: lists unfinished transactions, and aborts one.
 
-use quipu_client::{Admin, Client, ErrorCode, GroupDescription, Transaction, TransactionTopic};
+use quipu_client::{
+    Admin, Client, End, ErrorCode, GroupDescription, Transaction, TransactionTopic,
+};
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::doctor::transactions::sample;
 use quipu_insight::extent;
@@ -83,14 +85,35 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
 /// [`note_delays`], it needs no permission on the transaction. A failed lookup only omits the note.
-pub(crate) async fn note_hidden_records(client: &Client, topic: &str) {
-    let hidden_offsets = extent::hidden_offsets(client, topic, &[]).await.unwrap_or(0);
+pub(crate) async fn note_hidden_records(
+    client: &Client,
+    topic: &str,
+    partitions: &[u32],
+) -> Hidden {
+    let hidden_offsets = extent::hidden_offsets(client, topic, partitions).await.unwrap_or(0);
     if hidden_offsets > 0 {
         output::note(&format!(
             "note: an open transaction hides the last {} of {topic}, which may include acknowledged \
              events: see `quipu transaction list`",
             output::counted(hidden_offsets, "offset")
         ));
+    }
+    Hidden { offsets: hidden_offsets }
+}
+
+/// What open transactions hid when a command began to read.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Hidden {
+    offsets: u64,
+}
+
+impl Hidden {
+    /// Fails if the command was to read up to the end of the topic, and could not.
+    pub(crate) fn check(self, until: End) -> anyhow::Result<()> {
+        if self.offsets > 0 && until == End::Latest {
+            return Err(Failure::incomplete("it ends before an open transaction"));
+        }
+        Ok(())
     }
 }
 

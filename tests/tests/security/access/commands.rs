@@ -68,7 +68,9 @@ async fn the_list_of_denials_says_that_it_lacks_those_of_a_dead_node() -> Result
     let mut site = Site::start(3, &[]).await?;
     site.secured.cluster.node(2).kill()?;
     until("the warning", WAIT, async || {
-        let notes = try_quipu(&site, "access denied").await?.good()?.stderr;
+        let ended = try_quipu(&site, "access denied").await?;
+        ensure!(ended.code == Some(5), "{ended:?}");
+        let notes = ended.stderr;
         ensure!(notes.contains("incomplete, because node 2 did not respond"), "{notes}");
         Ok(())
     })

@@ -60,6 +60,10 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
             format!("{} line(s) are unreadable: run `quipu audit verify`", tail.unreadable_lines);
         return Err(Failure::with_code(FAILED, text));
     }
+    // Without `--since`, only the most recent records were asked for.
+    if tail.is_truncated && args.period.since.is_some() && !args.follow {
+        return Err(Failure::incomplete("it does not reach back to --since"));
+    }
     Ok(())
 }
 

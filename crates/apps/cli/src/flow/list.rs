@@ -7,7 +7,7 @@ use super::{connect_to_flow, show};
 use crate::args::{Global, InstanceFilter, InstancesArgs};
 use crate::output::optional;
 use crate::start_point::{self, time};
-use crate::{connect, output};
+use crate::{connect, exit, output, queue};
 
 pub(super) fn filter_of(args: &InstanceFilter) -> anyhow::Result<Filter> {
     Ok(Filter {
@@ -40,13 +40,14 @@ pub(super) async fn run(global: &Global, args: InstancesArgs) -> anyhow::Result<
             time(instance.updated_at),
         ]
     })?;
-    output::note_next_page(listing.cursor.as_deref());
-    Ok(())
+    exit::check_last_page(listing.cursor.as_deref())
 }
 
 async fn list_flows(global: &Global) -> anyhow::Result<()> {
     let client = connect::client(global).await?;
-    let summaries = flows::list(&client, &queues::list(&client.queues(), None).await?).await?;
+    let mut statuses = queues::list(&client.queues(), None).await?;
+    statuses.retain(|it| flows::of_queue(&it.topic, &it.queue).is_some());
+    let summaries = flows::list(&client, &statuses).await?;
     if summaries.iter().any(|it| it.state == queues::State::Unknown) {
         output::note(
             "queues are unknown without the permission inspect, if they were deleted, or \
@@ -59,7 +60,8 @@ async fn list_flows(global: &Global) -> anyhow::Result<()> {
             optional(summary.tasks(|count| count.to_string())),
             summary.state.label().to_owned(),
         ]
-    })
+    })?;
+    queue::check_figures(&statuses)
 }
 
 pub(super) async fn count(

@@ -73,7 +73,8 @@ pub(super) async fn list(
     }
 
     if let Some((partition, next)) = found.get(count_max) {
-        output::note(&format!("more records match, from {partition}@{} on: raise -n", next.offset));
+        let why = format!("more records match, from {partition}@{} on: raise -n", next.offset);
+        return Err(Failure::incomplete(&why));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::args::{Format, Global, ListPage, StreamFilter};
+use crate::exit;
 use crate::output::{self, marked_overdue, optional};
 use crate::start_point::{self, time};
 
@@ -72,8 +73,7 @@ pub(super) async fn run(
     if rows.is_empty() && filter == Filter::default() {
         output::note("only streams with a label, the header quipu-label, are listed");
     }
-    output::note_next_page(listing.cursor.as_deref());
-    Ok(())
+    exit::check_last_page(listing.cursor.as_deref())
 }
 
 pub(super) async fn count(

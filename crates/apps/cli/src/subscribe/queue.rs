@@ -76,7 +76,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
             output::note(&global.hint(why));
         }
         if end == End::Latest {
-            crate::transaction::note_hidden_records(&client, topic).await;
+            crate::transaction::note_hidden_records(&client, topic, &[]).await;
         }
 
         let decoder = if args.no_decode { None } else { Some(Decoder::new(&client)) };

@@ -29,6 +29,8 @@ pub(super) struct Sample {
     pub(super) queues: Vec<Status>,
     /// The requests that failed and the problems of single nodes, one sentence each.
     pub(super) problems: Vec<String>,
+    /// Whether a request failed, or a group or a queue lacks the figures of a partition.
+    pub(super) is_partial: bool,
 }
 
 /// A topic's state, merged from all nodes.
@@ -74,6 +76,9 @@ impl Sample {
             queues
         );
 
+        let is_complete = reports.iter().all(Result::is_ok)
+            && groups.iter().all(|it| it.as_ref().is_ok_and(has_all_lags))
+            && queues.as_ref().is_ok_and(|all| all.iter().all(|it| it.unavailable.is_empty()));
         let mut sample = Self {
             taken_at: Instant::now(),
             cluster,
@@ -82,6 +87,7 @@ impl Sample {
             groups: Vec::new(),
             queues: Vec::new(),
             problems: Vec::new(),
+            is_partial: !is_complete,
         };
         for (node, report) in nodes.into_iter().zip(reports) {
             match report {
@@ -95,7 +101,15 @@ impl Sample {
 
         for group in groups {
             match group {
-                Ok(group) => sample.groups.push(group),
+                Ok(group) => {
+                    if !has_all_lags(&group) {
+                        let name = &group.summary.group;
+                        sample
+                            .problems
+                            .push(format!("group {name}: its lag lacks some partitions"));
+                    }
+                    sample.groups.push(group);
+                }
                 Err(why) => sample.problems.push(why),
             }
         }
@@ -139,6 +153,11 @@ impl Sample {
             }
         }
     }
+}
+
+/// A position in a deleted topic, whose name is empty, needs no lag.
+fn has_all_lags(group: &GroupDescription) -> bool {
+    group.partitions.iter().all(|it| it.lag.is_some() || it.topic.is_empty())
 }
 
 /// The cluster and its topics as one node sees them.

@@ -98,6 +98,7 @@ pub(in crate::top) fn sample_pair() -> (Sample, Sample) {
         groups: vec![group(0, 100)],
         queues: Vec::new(),
         problems: Vec::new(),
+        is_partial: false,
     };
     let now = Sample {
         taken_at: taken_at + Duration::from_secs(2),
