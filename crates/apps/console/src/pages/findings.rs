@@ -9,13 +9,14 @@ use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Phrasing, Place, Severity};
 use quipu_insight::doctor::views::{Observer, Views};
 use quipu_insight::doctor::{flows, outage};
+use quipu_insight::history::Troubles;
 use quipu_insight::summary::{GroupFigures, Summary};
 
 use super::groups::{self, Course};
 use crate::parts::{self, Tone};
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
+use crate::{history, shown};
 
 /// The number of findings of one kind that are shown, besides the headline.
 const ALIKE_MAX: usize = 5;
@@ -43,18 +44,18 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
     findings.extend(lag_findings(&summary));
     findings.extend(super::flows::findings(viewer, flows::names(&second.queues)).await);
-    Ok(Reply::Part(verdict(&second.views, findings)))
+    Ok(Reply::Part(verdict(&second.views, findings, &summary.since)))
 }
 
-fn verdict(views: &Views, mut findings: Vec<Finding>) -> Markup {
+fn verdict(views: &Views, mut findings: Vec<Finding>, since: &Troubles) -> Markup {
     findings.sort_by_key(|it| it.severity);
     if let Some(outage) = outage_notice(views, &findings) {
-        return html! { (outage) (others(&findings)) };
+        return html! { (outage) (others(&findings, since)) };
     }
     if let Some((worst, rest)) = findings.split_first()
         && worst.severity != Severity::Note
     {
-        return html! { (finding(worst)) (others(rest)) };
+        return html! { (dated(worst, since)) (others(rest, since)) };
     }
 
     let is_partial =
@@ -72,7 +73,7 @@ fn verdict(views: &Views, mut findings: Vec<Finding>) -> Markup {
                 " up, and every partition has a leader."
             }
         }))
-        (others(&findings))
+        (others(&findings, since))
     }
 }
 
@@ -90,7 +91,7 @@ fn outage_notice(views: &Views, findings: &[Finding]) -> Option<Markup> {
 }
 
 /// The findings below the headline. All are counted, and the first of each kind are shown.
-fn others(findings: &[Finding]) -> Markup {
+fn others(findings: &[Finding], since: &Troubles) -> Markup {
     let mut listed = Vec::new();
     let mut counts = BTreeMap::<&str, usize>::new();
     let mut omitted = BTreeMap::<&str, usize>::new();
@@ -114,7 +115,7 @@ fn others(findings: &[Finding]) -> Markup {
                         ", including " (shown::counted(urgent_count, "problem"))
                     }
                 }
-                @for other in listed { (finding(other)) }
+                @for other in listed { (dated(other, since)) }
                 @for (section, count) in omitted {
                     (Tone::Note.notice(html! {
                         "And " (shown::number(count)) " more about "
@@ -191,6 +192,26 @@ fn url(finding: &Finding) -> Url {
 }
 
 pub(super) fn finding(finding: &Finding) -> Markup {
+    dated(finding, &Troubles::default())
+}
+
+/// A finding, with since when its group or queue has been behind, or its node down.
+fn dated(finding: &Finding, troubles: &Troubles) -> Markup {
+    let (trouble, since) = match &finding.place {
+        Place::Group(name) => ("Behind", troubles.groups.get(name)),
+        Place::Queue { topic, queue } => {
+            ("Behind", troubles.queues.get(&(topic.clone(), queue.clone())))
+        }
+        Place::Node(node) if finding.kind == "node-down" => ("Down", troubles.nodes.get(node)),
+        Place::Cluster
+        | Place::Node(_)
+        | Place::Nodes(_)
+        | Place::Shards(_)
+        | Place::Flow(_)
+        | Place::Transaction(_)
+        | Place::Path(_)
+        | Place::Other(_) => ("", None),
+    };
     let tone = match finding.severity {
         Severity::Error => Tone::Broken,
         Severity::Warning => Tone::Warning,
@@ -207,6 +228,7 @@ pub(super) fn finding(finding: &Finding) -> Markup {
             (separator)
             (finding.what)
         }
+        (history::since("", trouble, since.copied()))
         p.muted { (advice(finding)) }
     })
 }
@@ -231,6 +253,7 @@ fn advice(finding: &Finding) -> Markup {
 
 #[cfg(test)]
 mod tests {
+    use quipu_insight::history::Since;
     use quipu_insight::summary::Lag;
 
     use super::*;
@@ -256,7 +279,7 @@ mod tests {
     }
 
     fn text_of(summary: &Summary) -> String {
-        verdict(&Views::default(), lag_findings(summary)).into_string()
+        verdict(&Views::default(), lag_findings(summary), &summary.since).into_string()
     }
 
     #[test]
@@ -271,9 +294,11 @@ mod tests {
         ] {
             let mut summary = twenty(&group(0, 24 * HOUR_MS, &[100.0; 5]));
             summary.groups.insert("billing".to_owned(), billing);
+            summary.since.groups.insert("billing".to_owned(), Since { at_ms: 0, is_exact: true });
 
             let text = text_of(&summary);
             assert!(text.contains("group billing") && text.contains(expected), "{text}");
+            assert!(text.contains("Behind since <time"), "{text}");
             assert_eq!(text.contains("Healthy"), is_healthy, "{text}");
             assert_eq!(groups::by_lag(&summary)[0].0.as_str(), "billing");
         }

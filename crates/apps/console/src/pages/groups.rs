@@ -44,9 +44,9 @@ pub(super) async fn summary(viewer: &Viewer) -> Result<Summary> {
     let behind = summary.groups.iter().filter(|(_, group)| tone(group) == Tone::Warning);
     let names = Vec::from_iter(behind.map(|(name, _)| name.clone()));
 
-    let mut responses = stream::iter(names.chunks(NAMED_MAX))
-        .map(|names| Summary::named(viewer.client(), &[], names))
-        .buffer_unordered(SERIES_IN_FLIGHT);
+    let chunks = names.chunks(NAMED_MAX);
+    let requests = Vec::from_iter(chunks.map(|names| Summary::named(viewer.client(), &[], names)));
+    let mut responses = stream::iter(requests).buffer_unordered(SERIES_IN_FLIGHT);
     while let Some(response) = responses.try_next().await? {
         summary.groups.extend(response.groups);
     }

@@ -28,6 +28,9 @@ const FIELD_BYTES: usize = 100;
 const SHORT_CHARS: usize = 400;
 const GROUPS_MAX: usize = 20;
 const HEADERS_MAX: usize = 100;
+/// The search for a record's dead letters stops after this many reads, of a few MiB at most.
+const LETTER_READS_MAX: usize = 32;
+const LETTERS_PER_READ: usize = 10_000;
 /// The levels of a tree that are expanded at first.
 const OPEN_LEVELS: usize = 3;
 
@@ -225,7 +228,11 @@ async fn group_states(viewer: &Viewer, record: &Record) -> Result<Markup> {
     let partition = TopicPartition::new(&*record.topic, record.partition);
 
     let dead_letters = Url::dead_letters(&format!("{}{TOPIC_SUFFIX}", record.topic));
-    let tip = "Handled, or stored as a dead letter. The trace shows which.";
+    let committed = if failed.is_complete {
+        Tone::Good.status("committed")
+    } else {
+        Tone::Note.status("handled or dead letter")
+    };
 
     Ok(html! {
         @if !groups.is_empty() {
@@ -239,11 +246,11 @@ async fn group_states(viewer: &Viewer, record: &Record) -> Result<Markup> {
                 @for (name, response) in groups.keys().zip(positions) {
                     li {
                         (shown::group(name))
-                        @if failed.contains(name) {
+                        @if failed.groups.contains(name) {
                             a href=(dead_letters) { (Tone::Broken.status("dead letter")) }
                         } @else if let Ok(stored) = response {
                             @if stored.get(&partition).is_some_and(|it| it.offset > record.offset) {
-                                span data-tip=(tip) { (Tone::Good.status("committed")) }
+                                (committed)
                             } @else {
                                 (Tone::Note.status("waiting"))
                             }
@@ -293,28 +300,37 @@ async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
     })
 }
 
-/// The groups that have the record among the first open dead letters of its topic.
-async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Vec<String>> {
+/// The groups that have an open dead letter of a record.
+struct Failed {
+    groups: Vec<String>,
+    /// Whether all open dead letters were checked.
+    is_complete: bool,
+}
+
+async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Failed> {
     let topic = format!("{}{TOPIC_SUFFIX}", record.topic);
+    let mut groups = Vec::new();
+    if !viewer.session.may(&format!("subscribe:{topic}")).await {
+        return Ok(Failed { groups, is_complete: false });
+    }
     let summary = Summary::named(viewer.client(), std::slice::from_ref(&topic), &[]).await?;
-    let has_open = summary.topics.values().any(|figures| figures.dead_letters > Some(0));
-    if !has_open || !viewer.session.may(&format!("subscribe:{topic}")).await {
-        return Ok(Vec::new());
+    let open_count = summary.topics.get(&topic).map_or(Some(0), |figures| figures.dead_letters);
+    if open_count.is_none_or(|count| count == 0) {
+        return Ok(Failed { groups, is_complete: open_count.is_some() });
     }
 
-    let mut groups = Vec::new();
     let mut letters = Letters::open(viewer, &topic).await?;
-    while let Some(batch) = letters.next_batch().await? {
-        for letter in batch {
-            if letter.partition == Some(record.partition)
-                && letter.offset == Some(record.offset)
-                && let Some(group) = letter.group
-            {
-                groups.push(group);
+    for _ in 0..LETTER_READS_MAX {
+        let mut records = letters.extent.take(LETTERS_PER_READ).await?;
+        records.retain(|it| letters.is_open(it));
+        for letter in records.into_iter().map(DeadLetter::read) {
+            if letter.partition == Some(record.partition) && letter.offset == Some(record.offset) {
+                groups.extend(letter.group);
             }
         }
     }
-    Ok(groups)
+    let is_complete = letters.extent.is_empty() && letters.extent.undecodable.is_empty();
+    Ok(Failed { groups, is_complete })
 }
 
 /// The filter path of the top-level field `name` of a value. It gets the prefix `value.` if a
