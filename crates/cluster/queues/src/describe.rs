@@ -8,7 +8,7 @@ use quipu_delivery::{EntryState, EntryView, Summary};
 use quipu_metadata::TopicRecord;
 use quipu_partition::Held;
 use quipu_types::queue::QueueRecord;
-use quipu_types::{Offset, PartitionIndex, QueueId};
+use quipu_types::{PartitionIndex, QueueId};
 
 use crate::queues::Queues;
 
@@ -30,8 +30,6 @@ pub struct DescribedPartition {
     pub queue: QueueId,
     pub partition: PartitionIndex,
     pub summary: Summary,
-    /// The high watermark that `summary` refers to.
-    pub end: Offset,
     /// The partition has lost records, and this node has seen a loss of the queue within a day.
     pub is_loss_recent: bool,
     /// The backlog starts with a record of an open transaction.
@@ -124,7 +122,6 @@ impl Queues {
                 queue: id,
                 partition: partition.index,
                 summary,
-                end,
                 is_loss_recent: is_loss_recent && summary.lost > 0,
                 awaits_transaction,
                 held: handle.held().filter(|held| held.holder == id),

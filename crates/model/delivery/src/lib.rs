@@ -54,4 +54,4 @@ pub use queues::{Queues, STATE_BYTES_MAX};
 pub use quipu_types::queue::{EntryState, Verb};
 pub use record::{Subject, delivers, due, size};
 pub use survey::{Inquiry, Listing, Reviser};
-pub use view::{EntryView, Summary, Waiting};
+pub use view::{EntryView, Summary, Totals, Waiting};

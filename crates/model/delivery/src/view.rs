@@ -1,5 +1,7 @@
 //! What operators see of a queue.
 
+use std::ops::Range;
+
 use quipu_types::queue::{EntryState, QueueId};
 use quipu_types::{Offset, OffsetGaps, TimestampMs};
 
@@ -54,6 +56,15 @@ pub struct Summary {
     pub is_counting: bool,
 }
 
+/// The figures of a [`Summary`] that need no scan of the entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The records in all states.
+    pub unsettled: u64,
+    pub lost: u64,
+    pub oldest_ready_ms: u64,
+}
+
 /// What only a census knows about the delays of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
@@ -102,6 +113,30 @@ impl Summary {
 }
 
 impl Queue {
+    /// The totals for a log with these offsets, or `None` until a census has counted the delays.
+    #[must_use]
+    pub fn totals(
+        &self,
+        now: TimestampMs,
+        log: Range<Offset>,
+        gaps: &OffsetGaps,
+    ) -> Option<Totals> {
+        let backlog = gaps.count(self.cursor().get()..log.end.get());
+        let parked: u64 = self.entries.parked().values().map(|it| u64::from(it.count)).sum();
+        let mut unsettled = backlog + parked + self.entries.all().len() as u64;
+        if let Some(delays) = self.position.delays {
+            if self.ledger.is_incomplete || delays.from < log.start {
+                return None;
+            }
+            let counts = self.ledger.counts();
+            unsettled += counts.published() + counts.postponed();
+        }
+
+        let oldest_ready = self.entries.ready(now).next();
+        let oldest_ready_ms = oldest_ready.map_or(0, |(since, _)| now.get().abs_diff(since.get()));
+        Some(Totals { unsettled, lost: self.lost(), oldest_ready_ms })
+    }
+
     /// The entries, by offset.
     pub fn entries(&self, now: TimestampMs) -> impl Iterator<Item = EntryView> {
         self.entries.all().iter().map(move |(&offset, entry)| self.view(offset, entry, now))

@@ -3,6 +3,7 @@
 //! Source: `docs/adr/2027-01-02-every-node-keeps-a-day.md`.
 
 pub(crate) mod collect;
+mod copy;
 mod day;
 mod recent;
 #[cfg(test)]
@@ -53,6 +54,8 @@ pub enum Trouble {
 #[derive(Default)]
 pub(crate) struct History {
     tracks: Mutex<BTreeMap<Subject, Track>>,
+    /// When the history that was copied from another node begins.
+    copied_start_ms: Mutex<Option<i64>>,
 }
 
 /// A sum of series. A gap in one is a gap in the sum, unless its subject did not exist yet.
@@ -183,10 +186,17 @@ impl History {
             (sees_topic(&topic) && sees_group(reader)).then_some(topic)
         };
 
+        // Checking rights takes too long to hold the lock.
+        let troubled = Vec::from_iter(
+            self.tracks
+                .lock()
+                .iter()
+                .filter_map(|(subject, track)| track.since.map(|since| (subject.clone(), since))),
+        );
+
         let mut troubles = BTreeMap::new();
-        for (subject, track) in self.tracks.lock().iter() {
-            let Some(since) = track.since else { continue };
-            let trouble = match subject {
+        for (subject, since) in troubled {
+            let trouble = match &subject {
                 Subject::Group(name, id) => {
                     visible_topic(name, id).map(|_| Trouble::Group(name.clone()))
                 }

@@ -17,6 +17,15 @@ fn summary(partition: &Partition) -> Summary {
     let mut summary =
         partition.queues.describe(A, partition.now, partition.end(), 9, &OffsetGaps::NONE).unwrap();
     summary.add_delays(partition.queue(A), None, partition.now, partition.index.log_start);
+
+    let log = partition.index.log_start..partition.end();
+    let Summary { backlog, ready, locked, delayed, retrying, blocked, .. } = summary;
+    match partition.queue(A).totals(partition.now, log, &OffsetGaps::NONE) {
+        Some(it) => {
+            assert_eq!(it.unsettled, backlog + ready + locked + delayed + retrying + blocked)
+        }
+        None => assert!(summary.is_counting),
+    }
     summary
 }
 

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use quipu_groups::MeasuredLag;
 use quipu_metadata::{Image, TopicRecord};
 use quipu_node::{Payload, calls};
-use quipu_queues::{DescribedPartition, Detail};
+use quipu_queues::delivery::Totals;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{ShardId, dead_letters};
+use quipu_types::queue::QueueRecord;
+use quipu_types::{PartitionId, ShardId, TimestampMs, dead_letters};
 use serde::{Deserialize, Serialize};
 
+use super::copy;
 use super::recent::step_at;
 use super::track::{Counter, Reading, Subject, Track};
 use crate::Broker;
@@ -35,6 +37,8 @@ struct Report {
 }
 
 pub(crate) fn serve_peers(broker: &Broker) {
+    copy::serve_peers(broker);
+
     // The broker owns the handler, so a strong reference would form a cycle.
     let inner = Arc::downgrade(&broker.inner);
     let latest = Arc::new(tokio::sync::Mutex::new((Duration::ZERO, Bytes::new())));
@@ -56,15 +60,19 @@ pub(crate) fn serve_peers(broker: &Broker) {
 
 /// Keeps the history up to date, until cancelled.
 pub(crate) async fn run(broker: Broker) {
+    futures::future::join(copy::run(&broker), run_rounds(&broker)).await;
+}
+
+async fn run_rounds(broker: &Broker) {
     loop {
         // A round begins in the middle of its period, so that it is never near the end of a step.
         let late_ms = (broker.cluster_time().get() + ROUND_MS / 2).rem_euclid(ROUND_MS);
         tokio::time::sleep(Duration::from_millis(ROUND_MS.abs_diff(late_ms))).await;
 
         let step = step_at(broker.cluster_time());
-        judge_nodes(&broker);
-        let reports = request_reports(&broker).await;
-        record(&broker, step, reports).await;
+        judge_nodes(broker);
+        let reports = request_reports(broker).await;
+        record(broker, step, reports).await;
     }
 }
 
@@ -108,7 +116,14 @@ async fn record(broker: &Broker, step: u32, reports: Vec<Option<Report>>) {
     }
 
     let tracks = &broker.inner.history.tracks;
-    tracks.lock().retain(|it, _| sums.contains_key(it) || may_exist(it, &image, &coordinated));
+    let known = Vec::from_iter(tracks.lock().keys().cloned());
+    for subject in known {
+        budget.consume(1).await;
+        if !sums.contains_key(&subject) && !may_exist(&subject, &image, &coordinated) {
+            tracks.lock().remove(&subject);
+        }
+    }
+
     for (subject, sum) in sums {
         budget.consume(1).await;
         let is_complete = parts(&subject, &image, live_nodes) == Some(sum.parts);
@@ -156,7 +171,7 @@ async fn report(broker: &Broker) -> Report {
 
     report.add_traffic(broker);
     for topic in image.topics.values() {
-        budget.consume(topic.partitions.len()).await;
+        budget.consume(topic.partitions.len() * (1 + topic.queues.len())).await;
         if report.add_topic(broker, topic, &led_shards) {
             report.add_queues(broker, topic, &led_shards).await;
         }
@@ -220,19 +235,20 @@ impl Report {
         led_shards: &BTreeMap<ShardId, Shard>,
     ) {
         for (name, queue) in &topic.queues {
-            let at_ms = broker.cluster_time().get();
             let mut sum = Reading::default();
-            for described in broker.queues().describe(topic, queue, Detail::Summary) {
-                let shard = topic.partitions[described.partition.get() as usize];
-                if led_shards.contains_key(&shard) && !described.summary.is_counting {
-                    sum.include(queue_reading(&described, at_ms));
+            for (partition, shard) in topic.placed() {
+                let Some(shard) = led_shards.get(&shard) else { continue };
+                let now = broker.cluster_time();
+                let Some(reading) = queue_reading(shard, partition, queue, now) else { continue };
+                sum.include(reading);
+                // It may have added up many parked keys.
+                if reading.waiting > Some(0) {
+                    tokio::task::yield_now().await;
                 }
             }
             if sum.parts > 0 {
                 self.readings.push((Subject::Queue(name.clone(), topic.id, queue.id), sum));
             }
-            // The description has scanned the queue's entries.
-            tokio::task::yield_now().await;
         }
     }
 }
@@ -246,15 +262,32 @@ fn group_reading(lag: &MeasuredLag, at_ms: i64) -> Reading {
     }
 }
 
-fn queue_reading(described: &DescribedPartition, at_ms: i64) -> Reading {
-    let queue = &described.summary;
-    let unsettled =
-        queue.backlog + queue.ready + queue.locked + queue.delayed + queue.retrying + queue.blocked;
-    let settled = described.end.get().saturating_sub(unsettled);
-    Reading {
+fn queue_reading(
+    shard: &Shard,
+    partition: PartitionId,
+    queue: &QueueRecord,
+    now: TimestampMs,
+) -> Option<Reading> {
+    let handle = shard.partition(partition)?;
+    let log = handle.progress();
+    let gaps = handle.gaps();
+    let end = log.high_watermark();
+
+    let queues = handle.queues().borrow();
+    let totals = if let Some(state) = queues.get(queue.id) {
+        state.totals(now, log.log_start()..end, &gaps)?
+    } else {
+        // A new queue is counted as it will start.
+        let cursor = queue.start(partition.index).clamp(log.log_start(), end);
+        Totals { unsettled: gaps.count(cursor.get()..end.get()), ..Totals::default() }
+    };
+    drop(queues);
+
+    let settled = end.get().saturating_sub(totals.unsettled);
+    Some(Reading {
         parts: 1,
-        counter: Counter { at_ms, total: settled, basis: queue.lost },
-        waiting: Some(unsettled),
-        age_ms: queue.oldest_ready_ms,
-    }
+        counter: Counter { at_ms: now.get(), total: settled, basis: totals.lost },
+        waiting: Some(totals.unsettled),
+        age_ms: totals.oldest_ready_ms,
+    })
 }

@@ -3,6 +3,7 @@
 use std::iter::repeat_n;
 
 use quipu_types::limits::HISTORY_MINUTES;
+use serde::{Deserialize, Serialize};
 
 /// A code above this repeats the previous value `code - REPEAT` times. Any other code is the upper
 /// half of an `f32`, whose sign bit is free because no figure is negative.
@@ -14,13 +15,20 @@ const _: () = assert!(HISTORY_MINUTES < REPEAT as usize);
 
 /// The values of consecutive minutes, or NaN for a gap. They are rounded by at most 0.4%, and whole
 /// numbers up to 256 are exact. A run of equal values needs four bytes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Day {
     codes: Vec<u16>,
     minutes: usize,
 }
 
 impl Day {
+    pub(super) fn is_valid(&self) -> bool {
+        let lengths = self.codes.iter().map(|code| usize::from(code.saturating_sub(REPEAT).max(1)));
+        self.minutes <= HISTORY_MINUTES
+            && self.minutes == lengths.sum::<usize>()
+            && self.codes.first().is_none_or(|code| *code < REPEAT)
+    }
+
     /// Appends a minute, and drops the oldest if the day is full.
     pub(super) fn push(&mut self, value: f32) {
         if self.minutes == HISTORY_MINUTES {

@@ -3,6 +3,7 @@
 
 use quipu_types::TimestampMs;
 use quipu_types::limits::{SUMMARY_POINTS, SUMMARY_STEP_MS};
+use serde::{Deserialize, Serialize};
 
 /// The number of the step that contains a time.
 pub(crate) fn step_at(time: TimestampMs) -> u32 {
@@ -11,20 +12,25 @@ pub(crate) fn step_at(time: TimestampMs) -> u32 {
 
 /// One value per step, or NaN for a gap. Only changes are stored, so a constant figure needs one
 /// entry, and no figure more than about 500 bytes.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Recent {
     changes: Vec<Change>,
     last_step: u32,
 }
 
 /// A value that holds from a step until the next change.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Change {
     first_step: u32,
     value: f32,
 }
 
 impl Recent {
+    pub(super) fn is_valid(&self) -> bool {
+        self.changes.len() <= 2 * SUMMARY_POINTS
+            && self.changes.is_sorted_by_key(|it| it.first_step)
+    }
+
     /// Sets the value of a step. Later steps, which exist if the clock was set back, are removed.
     pub(super) fn record(&mut self, step: u32, value: f32) {
         let changes = &mut self.changes;

@@ -60,7 +60,7 @@ fn a_new_topic_keeps_the_past_of_its_group_and_an_unknown_lag_is_a_gap() {
 }
 
 /// A track after more than a day. All figures of a busy one change with every reading.
-fn full_track(is_busy: bool, is_reader: bool) -> Track {
+pub(super) fn full_track(is_busy: bool, is_reader: bool) -> Track {
     let mut track = Track::new(START);
     let mut total = 0;
     // One reading a minute fills the day. The recent steps need one each.

@@ -1,6 +1,7 @@
 //! The values of one figure: by step for the last minutes, and by minute for a day.
 
 use quipu_types::limits::{HISTORY_MINUTES, SUMMARY_POINTS, SUMMARY_STEP_MS};
+use serde::{Deserialize, Serialize};
 
 use super::day::Day;
 use super::recent::Recent;
@@ -40,7 +41,7 @@ impl Window {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Timeline {
     recent: Recent,
     /// The minutes before `open_minute`.
@@ -50,6 +51,12 @@ pub(super) struct Timeline {
 }
 
 impl Timeline {
+    pub(super) fn is_valid(&self) -> bool {
+        self.recent.is_valid()
+            && self.day.is_valid()
+            && self.open_minute.is_none_or(|minute| minute <= u32::MAX / MINUTE_STEPS)
+    }
+
     /// Sets the value of a step. Later steps, which exist if the clock was set back, are removed.
     pub(super) fn record(&mut self, step: u32, value: f32) {
         let minute = step / MINUTE_STEPS;

@@ -61,14 +61,14 @@ impl Counter {
 }
 
 /// Since when a reader has been behind, or a node down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Since {
     pub at_ms: i64,
     /// Whether this node saw it begin. If not, it may have begun earlier.
     pub is_exact: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Track {
     /// The step in which the subject was first reported.
     pub(super) first_step: u32,
@@ -84,6 +84,13 @@ pub(super) struct Track {
 impl Track {
     pub(super) fn new(first_step: u32) -> Self {
         Self { first_step, ..Self::default() }
+    }
+
+    /// Whether a track from another node has the invariants that the other methods rely on.
+    pub(super) fn is_valid(&self) -> bool {
+        self.step_start.total <= self.last.total
+            && self.rate.is_valid()
+            && self.waiting.as_deref().is_none_or(Timeline::is_valid)
     }
 
     /// Adds a complete reading. A step without one is a gap.
