@@ -15,6 +15,7 @@ use crate::json::{DEPTH_MAX, Json};
 pub const TERMS_MAX: usize = 16;
 const TERM_BYTES_MAX: usize = 1_024;
 
+const OPERATORS: [char; 4] = ['=', '!', '<', '>'];
 const QUOTES: [char; 2] = ['"', '\''];
 /// Without quotes, these words are more likely meant to join conditions than to be in a value.
 const CONNECTIVES: [&str; 4] = ["and", "or", "&&", "||"];
@@ -101,6 +102,14 @@ impl<'r> Content<'r> {
             || self.envelope().is_some_and(|envelope| envelope.tenant.as_deref() == Some(tenant))
     }
 
+    /// `wanted` is in lower case. The path `value` is the whole value.
+    fn contains_at(&self, path: &str, wanted: &str) -> bool {
+        let has = |text: &str| text.to_lowercase().contains(wanted);
+        let mut is_found = path == "value" && self.value.iter().any(|it| has(&it.text));
+        self.at(path, &mut |found, _| is_found |= has(found));
+        is_found
+    }
+
     /// `wanted` is in lower case.
     fn contains(&self, wanted: &str) -> bool {
         let has = |text: &str| text.to_lowercase().contains(wanted);
@@ -125,21 +134,48 @@ pub struct Filter(Vec<Term>);
 #[derive(Clone, Debug)]
 enum Term {
     Text(String),
-    Event { tenant: Option<String>, types: Vec<String> },
-    Condition { path: String, order: Ordering, is_negated: bool, value: String },
+    Event {
+        tenant: Option<String>,
+        types: Vec<String>,
+    },
+    Condition {
+        path: String,
+        order: Ordering,
+        is_negated: bool,
+        value: String,
+    },
+    /// `text` is in lower case.
+    Contains {
+        path: String,
+        text: String,
+    },
+    /// Alternatives, of which one must hold.
+    Any(Vec<Filter>),
 }
 
 impl Filter {
-    /// Parses terms. One is a condition `PATH OPERATOR VALUE` with `=`, `!=`, `<` or `>`, or else a
-    /// text that may be anywhere, in any case. Quotes around a text or a value are removed.
+    /// Parses terms. One has conditions `PATH OPERATOR VALUE` with `=`, `!=`, `<`, `>` or `contains`,
+    /// joined by `and` and `or`. Or else it is a text that may be anywhere, in any case. Quotes
+    /// around a text or a value are removed.
     pub fn parse(terms: &[String]) -> Result<Self> {
-        let terms = Vec::from_iter(terms.iter().flat_map(|term| conditions(term)));
-        if terms.len() > TERMS_MAX || terms.iter().any(|term| term.len() > TERM_BYTES_MAX) {
+        let terms: Vec<_> = terms.iter().map(|term| alternatives(term)).collect::<Result<_>>()?;
+        let parts = Vec::from_iter(terms.iter().flatten().flatten());
+        if parts.len() > TERMS_MAX || parts.iter().any(|part| part.len() > TERM_BYTES_MAX) {
             return Err(Error::invalid(format!(
                 "a filter has at most {TERMS_MAX} terms of {TERM_BYTES_MAX} bytes: remove or shorten one"
             )));
         }
-        terms.iter().map(|term| Term::parse(term.trim())).collect::<Result<_>>().map(Self)
+
+        let mut filter = Self::default();
+        for term in &terms {
+            let parsed = term.iter().map(|parts| Self::all_of(parts));
+            filter.0.push(Term::Any(parsed.collect::<Result<_>>()?));
+        }
+        Ok(filter)
+    }
+
+    fn all_of(parts: &[&str]) -> Result<Self> {
+        parts.iter().map(|part| Term::parse(part.trim())).collect::<Result<_>>().map(Self)
     }
 
     /// Also requires a tenant and one of the types, as far as they are given. An event then matches
@@ -179,6 +215,8 @@ impl Filter {
         self.0.iter().all(|term| match term {
             Term::Text(text) => content.contains(text),
             Term::Event { tenant, types } => content.is_event(tenant.as_deref(), types),
+            Term::Any(alternatives) => alternatives.iter().any(|it| it.matches(content)),
+            Term::Contains { path, text } => content.contains_at(path, text),
             Term::Condition { path, order, is_negated, value } => {
                 let mut holds = false;
                 content.at(path, &mut |found, kind| {
@@ -203,14 +241,23 @@ impl Term {
         match self {
             Self::Text(_) => true,
             Self::Event { .. } => false,
-            Self::Condition { path, .. } => {
+            Self::Any(alternatives) => {
+                alternatives.iter().flat_map(|it| &it.0).any(Self::needs_value)
+            }
+            Self::Condition { path, .. } | Self::Contains { path, .. } => {
                 path != "key" && path != "type" && !path.starts_with("header.")
             }
         }
     }
 
     fn parse(term: &str) -> Result<Self> {
-        let is_operator = |it: char| "=!<>".contains(it);
+        if let Some((path, value)) = containment(term) {
+            check_connectives(term, value)?;
+            let text = in_quotes(value).unwrap_or(value).to_lowercase();
+            return Ok(Self::Contains { path: path.to_owned(), text });
+        }
+
+        let is_operator = |it: char| OPERATORS.contains(&it);
         // Without an operator, `path` is empty. Without a value, `operator` is empty.
         let (path, rest) = term.split_at(term.find(is_operator).unwrap_or(0));
         let (operator, value) = rest.split_at(rest.find(|it| !is_operator(it)).unwrap_or(0));
@@ -218,26 +265,16 @@ impl Term {
             return Ok(Self::Text(in_quotes(term).unwrap_or(term).to_lowercase()));
         }
 
-        let invalid = |part: &str| {
-            Error::invalid(format!(
-                "the filter {term:?} has `{part}`: use =, !=, < or >, join conditions with `and`, or put a text in quotes"
-            ))
-        };
         let order = match operator {
             "=" | "==" | "!=" => Ordering::Equal,
             "<" => Ordering::Less,
             ">" => Ordering::Greater,
-            _ => return Err(invalid(operator)),
+            _ => return Err(unexpected(term, operator)),
         };
 
         let path = path.trim().to_owned();
         let value = value.trim();
-        let unquoted_words = term.split(QUOTES).step_by(2).flat_map(str::split_whitespace);
-        for word in unquoted_words {
-            if word != value && CONNECTIVES.contains(&word.to_lowercase().as_str()) {
-                return Err(invalid(word));
-            }
-        }
+        check_connectives(term, value)?;
         if order.is_ne() && value.contains(',') && value.replace(',', "").parse::<f64>().is_ok() {
             return Err(Error::invalid(format!(
                 "the filter {term:?} has a comma in a number: write it as 1000.5"
@@ -257,14 +294,75 @@ fn in_quotes(text: &str) -> Option<&str> {
     QUOTES.into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote))
 }
 
-/// The conditions that `and` joins outside of quotes, or else the whole term.
-fn conditions(term: &str) -> Vec<&str> {
-    let parts =
-        Vec::from_iter(term.split(" and ").flat_map(|it| it.split(" AND ")).take(TERMS_MAX + 1));
-    let are_conditions = parts
-        .iter()
-        .all(|part| part.contains(['=', '<', '>']) && part.matches('"').count().is_multiple_of(2));
-    if are_conditions { parts } else { vec![term] }
+fn unexpected(term: &str, part: &str) -> Error {
+    Error::invalid(format!(
+        "the filter {term:?} has `{part}`: use =, !=, <, > or contains, join whole conditions with `and` or `or`, or put a text in quotes"
+    ))
+}
+
+fn check_connectives(condition: &str, value: &str) -> Result<()> {
+    let unquoted_words = condition.split(QUOTES).step_by(2).flat_map(str::split_whitespace);
+    for word in unquoted_words {
+        if word != value && CONNECTIVES.contains(&word.to_lowercase().as_str()) {
+            return Err(unexpected(condition, word));
+        }
+    }
+    Ok(())
+}
+
+/// The path and the value of `PATH contains VALUE`.
+fn containment(condition: &str) -> Option<(&str, &str)> {
+    let (path, rest) = condition.trim().split_once(' ')?;
+    let (operator, value) = rest.trim_start().split_once(' ')?;
+    let is_path = !path.contains(QUOTES) && !path.contains(OPERATORS);
+    (is_path && operator.eq_ignore_ascii_case("contains")).then_some((path, value.trim()))
+}
+
+/// The alternatives that `or` joins, each with the conditions that `and` joins. If one part is not
+/// a condition, the term stays whole.
+fn alternatives(term: &str) -> Result<Vec<Vec<&str>>> {
+    let joined = Vec::from_iter(split(term, " or ").into_iter().map(|it| split(it, " and ")));
+    let parts: Vec<&str> = joined.concat();
+    let is_condition = |part: &str| part.contains(['=', '<', '>']) || containment(part).is_some();
+    if parts.len() == 1 || !parts.iter().copied().all(is_condition) {
+        return Ok(vec![vec![term]]);
+    }
+    if parts.iter().any(|part| part.trim_start().starts_with('(')) {
+        return Err(Error::invalid(format!(
+            "the filter {term:?} has parentheses: write their content as a term of its own"
+        )));
+    }
+    Ok(joined)
+}
+
+/// Splits at a connective in any case, unless it is in quotes or is the value of a condition.
+fn split<'t>(text: &'t str, connective: &str) -> Vec<&'t str> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut open_quote: Option<char> = None;
+    for (index, character) in text.char_indices() {
+        let Some(before) = text.get(start..index) else { continue };
+        let ahead = text.get(index..index + connective.len());
+        if open_quote.is_some() {
+            open_quote = open_quote.filter(|quote| *quote != character);
+        } else if QUOTES.contains(&character) && !before.ends_with(char::is_alphanumeric) {
+            open_quote = Some(character);
+        } else if ahead.is_some_and(|it| it.eq_ignore_ascii_case(connective))
+            && !lacks_value(before)
+            && parts.len() < TERMS_MAX
+        {
+            parts.push(before);
+            start = index + connective.len();
+        }
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
+/// Whether the last word is an operator.
+fn lacks_value(condition: &str) -> bool {
+    let last_word = condition.split_whitespace().next_back();
+    last_word.is_some_and(|word| word.trim_matches(OPERATORS).is_empty())
 }
 
 /// Compares as numbers if `wanted` is one, and as texts otherwise.
@@ -317,6 +415,27 @@ mod tests {
     }
 
     #[test]
+    fn or_joins_conditions_less_tightly_than_and_and_contains_finds_a_part() {
+        let value = r#"{"n":9,"who":"O'Neil or n = 1","state":"OR"}"#;
+        for (term, expected) in [
+            ("n = 1 or n = 9", true),
+            ("n = 1 OR n = 2", false),
+            ("n = 9 or n = 1 and key = x", true),
+            ("n = 1 or n = 9 and key = x", false),
+            ("state = OR or state = WA", true),
+            ("who contains o'neil and key contains 07", true),
+            ("who contains 'or n = 1'", true),
+            ("who = 'x or n = 9 or n = 1'", false),
+            ("state contains neil", false),
+            ("value contains neil", true),
+            ("neil or n", true),
+        ] {
+            assert_eq!(holds(value, term), expected, "{term}");
+        }
+        assert!(Filter::parse(&[["n = 1"; TERMS_MAX + 1].join(" or ")]).is_err());
+    }
+
+    #[test]
     fn the_cost_of_a_filter_is_bounded() {
         assert!(!holds(&format!("{}\"\\n\"{}", "[".repeat(50_000), "]".repeat(50_000)), "a = 1"));
         assert!(Filter::parse(&vec!["a".to_owned(); TERMS_MAX + 1]).is_err());
@@ -325,9 +444,17 @@ mod tests {
     #[test]
     fn an_operator_that_does_not_exist_is_an_error_and_not_a_text() {
         assert!(
-            ["a >= 1", "a = 1 or a = 2", "a => 1", "a > 1 and b", "a > 1,000"]
-                .iter()
-                .all(|it| Filter::parse(&[(*it).to_owned()]).is_err())
+            [
+                "a >= 1",
+                "a = 1 or 2",
+                "a contains x or y",
+                "(a = 1 or a = 2) and b = 3",
+                "a => 1",
+                "a > 1 and b",
+                "a > 1,000"
+            ]
+            .iter()
+            .all(|it| Filter::parse(&[(*it).to_owned()]).is_err())
         );
     }
 }

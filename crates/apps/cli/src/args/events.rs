@@ -102,7 +102,7 @@ pub struct ReplayArgs {
     #[arg(long, value_name = "TOPIC", conflicts_with = "count")]
     pub to_topic: Option<String>,
     /// Only events that contain this text, or for which a condition such as office=north,
-    /// key!=p1 or amount>100 holds; may be repeated.
+    /// key!=p1 or 'amount>100 or name contains ann' holds; may be repeated.
     #[arg(long = "filter", value_name = "TERM")]
     pub filters: Vec<String>,
     /// Only events of this tenant, without their redriven copies.
