@@ -5,10 +5,12 @@ pub(crate) mod access;
 pub(crate) mod dead_letters;
 pub(crate) mod flows;
 pub(crate) mod groups;
+mod loss;
 pub(crate) mod publish;
 pub(crate) mod queues;
 pub(crate) mod replay;
 pub(crate) mod schemas;
+pub(crate) mod topic_settings;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
@@ -163,6 +165,23 @@ fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Marku
             (label)
             textarea name=(name) rows=(rows) placeholder=(example) spellcheck="false" {
                 "\n" (value)
+            }
+        }
+    }
+}
+
+/// A list of values. Its first entry has the label `unset`, and submits the empty text.
+fn choice(label: &str, name: &str, value: &str, unset: &str, values: &[&str]) -> Markup {
+    // A link may have another spelling. The form must submit the value that was previewed.
+    let is_unlisted = !value.is_empty() && !values.contains(&value);
+    html! {
+        label {
+            (label)
+            select name=(name) {
+                option value="" { (unset) }
+                @for it in values.iter().copied().chain(is_unlisted.then_some(value)) {
+                    option value=(it) selected[it == value] { (it) }
+                }
             }
         }
     }

@@ -76,7 +76,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/access/disable", |it| Box::pin(changes::access::disable(it))),
     ("/access/revoke", |it| Box::pin(changes::access::revoke(it))),
     ("/create-topic", |it| Box::pin(changes::topics::create(it))),
-    ("/topics/{topic}/alter", |it| Box::pin(changes::topics::alter(it))),
+    ("/topics/{topic}/alter", |it| Box::pin(changes::topic_settings::alter(it))),
     ("/topics/{topic}/delete", |it| Box::pin(changes::topics::delete(it))),
     ("/topics/{topic}/publish", |it| Box::pin(changes::publish::publish(it))),
     ("/topics/{topic}/replay", |it| Box::pin(changes::replay::replay(it))),

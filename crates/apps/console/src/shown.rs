@@ -40,6 +40,14 @@ pub(crate) fn byte_rate(bytes: f64) -> String {
     format!("{}/s", text::bytes(round(bytes)))
 }
 
+/// An exact duration in words, such as `90 minutes`.
+pub(crate) fn period(ms: u64) -> String {
+    let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute"), (1_000, "second")];
+    let exact = units.into_iter().find(|(unit_ms, _)| ms.is_multiple_of(*unit_ms));
+    let (unit_ms, unit) = exact.unwrap_or((1, "millisecond"));
+    counted(ms / unit_ms, unit)
+}
+
 /// A duration in its largest unit.
 pub(crate) fn age(ms: u64) -> String {
     match ms / 1_000 {

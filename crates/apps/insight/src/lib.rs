@@ -14,6 +14,7 @@ pub mod flows;
 pub mod groups;
 pub mod history;
 pub mod json;
+pub mod loss;
 pub mod queues;
 pub mod racks;
 pub mod replay;

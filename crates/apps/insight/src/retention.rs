@@ -1,8 +1,8 @@
 //! Warnings about topic settings under which queues can lose records.
 
 use quipu_client::{Admin, Result, TopicChange, TopicDescription};
-use quipu_types::print_duration;
 use quipu_types::queue::Lifetime;
+use quipu_types::{ByteCount, print_duration};
 
 use crate::queues;
 
@@ -10,11 +10,34 @@ use crate::queues;
 const KEYS: [&str; 5] =
     ["retention-time", "retention-bytes", "retention-waits", "delay-max", "cleanup-policy"];
 
+/// The value of a setting, as users write it.
+pub fn setting<'t>(topic: &'t TopicDescription, key: &str) -> Option<&'t str> {
+    topic.config.iter().find(|entry| entry.key == key).map(|entry| entry.value.as_str())
+}
+
+/// The limits that are in effect under a topic's `cleanup-policy`.
+pub struct Limits {
+    pub lifetime: Lifetime,
+    /// The size of each partition.
+    pub bytes: Option<u64>,
+    pub is_compacted: bool,
+}
+
+impl Limits {
+    pub fn of(topic: &TopicDescription) -> Self {
+        let policy = setting(topic, "cleanup-policy").unwrap_or_default();
+        let bytes = setting(topic, "retention-bytes").filter(|_| policy.contains("delete"));
+        Self {
+            lifetime: Lifetime::from_texts(|key| setting(topic, key)),
+            bytes: bytes.and_then(|it| it.parse().ok()).map(ByteCount::get),
+            is_compacted: policy.contains("compact"),
+        }
+    }
+}
+
 /// A warning if the topic accepts delays that outlast their records.
 pub fn delay_warning(topic: &TopicDescription) -> Option<String> {
-    let lifetime = Lifetime::from_texts(|key| {
-        topic.config.iter().find(|entry| entry.key == key).map(|entry| entry.value.as_str())
-    });
+    let lifetime = Lifetime::from_texts(|key| setting(topic, key));
     let limit_ms = lifetime.delay_limit_ms();
     let held_ms = lifetime.held_ms().filter(|held_ms| *held_ms <= limit_ms)?;
     Some(format!(

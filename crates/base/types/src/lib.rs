@@ -38,6 +38,7 @@ pub mod schema;
 mod security;
 mod start_history;
 pub mod stream;
+pub mod topic_settings;
 pub mod transaction;
 mod units;
 

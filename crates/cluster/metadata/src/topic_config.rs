@@ -19,8 +19,9 @@ use quipu_types::{Acks, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
 
 pub use kafka::{KAFKA_TEXTS_BYTES_MAX, KafkaChange};
+pub use key::ConfigKey;
 pub(crate) use key::POLICY_KEYS;
-pub use key::{ConfigKey, KEYS, KeyDoc};
+pub use quipu_types::topic_settings::KEYS;
 pub use setting::{InvalidConfig, Setting};
 pub use validation::Validation;
 
@@ -273,10 +274,10 @@ impl TopicConfig {
     /// Every setting, in the order of [`KEYS`].
     pub fn entries(&self, replication: u8) -> impl Iterator<Item = SettingEntry> {
         let defaults = Self::for_replication(replication);
-        KEYS.iter().map(move |doc| {
-            let setting = self.get(doc.key);
-            let is_default = setting == defaults.get(doc.key);
-            SettingEntry { key: doc.name, value: setting.value(), is_default }
+        ConfigKey::all().map(move |key| {
+            let setting = self.get(key);
+            let is_default = setting == defaults.get(key);
+            SettingEntry { key: key.name(), value: setting.value(), is_default }
         })
     }
 

@@ -1,14 +1,13 @@
-//! Creates a topic, changes one of its settings, or deletes it.
+//! Creates or deletes a topic.
 
 use std::num::NonZeroU32;
 
 use maud::{Markup, html};
+use quipu_client::NewTopic;
 use quipu_client::stream::Filter;
-use quipu_client::{NewTopic, TopicChange, TopicDescription};
 use quipu_gateway::Result;
 use quipu_insight::flows::topic_warning;
 use quipu_insight::racks::{Racks, TOPIC_ADVICE};
-use quipu_insight::retention::warnings_of_change;
 use quipu_insight::summary::Summary;
 
 use super::{
@@ -95,53 +94,6 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
         Ok(Outcome::Preview(preview, Some(format!("Create {name}"))))
     };
     Change::new(viewer, "Create a topic", Some(fields)).run(act).await
-}
-
-pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
-    let name = &viewer.name;
-    let key = viewer.text("key");
-    let value = viewer.text("value").trim().to_owned();
-    let fields = html! {
-        (hidden("key", &key))
-        (input(&key, "value", &value, "default"))
-        p.muted { "Leave it empty to use the policy or the default." }
-    };
-
-    let value_in = |topic: TopicDescription| {
-        topic.config.into_iter().find(|it| it.key == key).map(|it| it.value).unwrap_or_default()
-    };
-    let act = async |is_confirmed: bool| {
-        let base = TopicChange { validate_only: !is_confirmed, ..TopicChange::new(name) };
-        let change = if value.is_empty() { base.reset(&key) } else { base.set(&key, &value) };
-        let new_value = value_in(viewer.admin.alter_topic(change.clone()).await?);
-        if is_confirmed {
-            return Ok(Outcome::done(format!("{key} is now {new_value}."), None));
-        }
-
-        let warnings = Box::pin(warnings_of_change(&viewer.admin, &change)).await?;
-        let preview = html! {
-            dl {
-                dt { "Now" }
-                dd.mono { (value_in(viewer.admin.describe_topic(name).await?)) }
-                dt { "Afterwards" }
-                dd.mono { (new_value) }
-            }
-            @for text in warnings {
-                (Tone::Warning.notice(format!("Note that {text}.")))
-            }
-            @if viewer.admin.deletes_sooner(change).await? {
-                (Tone::Warning.notice(
-                    "Records will be deleted sooner. \
-                     Those beyond the new limit cannot be brought back.",
-                ))
-                @if let Some(text) = topic_warning(name) {
-                    (Tone::Warning.notice(format!("Note that {text}.")))
-                }
-            }
-        };
-        Ok(Outcome::Preview(preview, Some(format!("Change {key}"))))
-    };
-    Change::new(viewer, format!("Change a setting of {name}"), Some(fields)).run(act).await
 }
 
 /// Warns of the open streams of a store, such as the unfinished instances of a flow.

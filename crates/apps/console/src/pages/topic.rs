@@ -1,11 +1,13 @@
 //! The head of a topic's page, and its tabs except the records.
 
 use maud::{Markup, html};
-use quipu_client::TopicDescription;
 use quipu_client::framework::leaders;
+use quipu_client::{ConfigEntry, TopicDescription};
 use quipu_gateway::Result;
+use quipu_insight::retention::Limits;
 use quipu_insight::summary::Summary;
 use quipu_insight::text;
+use quipu_types::topic_settings::{KeyDoc, SECTIONS, Section};
 
 use crate::actions::{Action, Kind};
 use crate::history::{self, Subject};
@@ -13,6 +15,9 @@ use crate::parts::{self, Tab, Tone, figure, row};
 use crate::url::Url;
 use crate::viewer::{GOVERN, READ_AUDIT, Refresh, Reply, Style, Viewer};
 use crate::{chart, selection, shown};
+
+/// The settings that have only one valid value in a store.
+const FIXED_IN_STORES: [&str; 3] = ["min-acks", "timestamp-type", "compression"];
 
 async fn summary(viewer: &Viewer) -> Result<Summary> {
     Ok(Summary::named(viewer.client(), std::slice::from_ref(&viewer.name), &[]).await?)
@@ -83,16 +88,31 @@ async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &S
                 code { "quipu topic approve " (name) " --ticket ID" }
             }))
         }
-        div #figures data-src=(url.join("figures")) data-every="2" { (figures_of(name, summary)) }
+        div #figures data-src=(url.join("figures")) data-every="2" { (figures_of(topic, summary)) }
         (parts::tabs("Topic", tabs))
     }
 }
 
 pub(crate) async fn figures(viewer: &Viewer) -> Result<Reply> {
-    Ok(Reply::Part(figures_of(&viewer.name, &summary(viewer).await?)))
+    let topic = viewer.admin.describe_topic(&viewer.name).await?;
+    Ok(Reply::Part(figures_of(&topic, &summary(viewer).await?)))
 }
 
-fn figures_of(name: &str, summary: &Summary) -> Markup {
+fn retention_figure(topic: &TopicDescription) -> Markup {
+    let Limits { lifetime, bytes, is_compacted } = Limits::of(topic);
+    let mut limits = Vec::from_iter(lifetime.retention_ms.map(shown::period));
+    limits.extend(bytes.map(|bytes| format!("{} per partition", text::bytes(bytes))));
+    if is_compacted {
+        limits.push("Newest per key".to_owned());
+    }
+    match limits.split_first() {
+        Some((first, others)) => figure("Retention", first, others.join(" · ")),
+        None => figure("Retention", "Unlimited", ""),
+    }
+}
+
+fn figures_of(description: &TopicDescription, summary: &Summary) -> Markup {
+    let name = description.name.as_str();
     let Some(topic) = summary.topics.get(name) else { return html! {} };
     let complete = |value: String| shown::if_known(topic.is_complete, value);
     let worst_lag = if topic.is_complete {
@@ -106,6 +126,7 @@ fn figures_of(name: &str, summary: &Summary) -> Markup {
         div.figures.compact {
             (figure("Records", complete(shown::number(topic.records)), ""))
             (figure("Size", complete(text::bytes(topic.bytes)), ""))
+            (retention_figure(description))
             (figure(
                 "Written",
                 shown::or_unknown(topic.rate.map(shown::rate)),
@@ -196,34 +217,72 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn settings(viewer: &Viewer) -> Result<Reply> {
-    let TopicPage { topic, head, .. } = TopicPage::load(viewer, "topic describe").await?;
+    let TopicPage { topic, summary, head } = TopicPage::load(viewer, "topic describe").await?;
     let name = &topic.name;
-    let url = Url::topic(&topic.name);
+    let url = Url::topic(name);
+    let kind = Kind::of_described(&topic, &summary);
 
-    let mut rows = Vec::new();
-    for entry in &topic.config {
-        let origin = html! {
-            @match &entry.policy {
-                Some(pattern) => {
-                    "policy "
-                    code { (pattern) }
-                }
-                None if entry.is_default => span.muted { "default" },
-                None => strong { "this topic" },
+    let mut sections = Vec::new();
+    for (section, title) in SECTIONS {
+        let mut rows = Vec::new();
+        for entry in &topic.config {
+            let doc = KeyDoc::of(&entry.key);
+            // A newer node may report a setting that this one does not know.
+            if doc.map_or(Section::Storage, |it| it.section) == section {
+                let meaning = doc.map_or("", KeyDoc::summary);
+                rows.push(setting_cells(viewer, &topic, kind, entry, meaning).await);
             }
-        };
-        let alter = url.join("alter").with("key", &entry.key).with("value", &entry.value);
-        let button =
-            viewer.button("Change", Style::Quiet, &alter, &[format!("alter:{name}")]).await;
-        rows.push(row![entry.key, entry.value, origin, button]);
+        }
+        sections.push((title, rows));
     }
 
+    let columns = ["Setting|lines", "Value|l lines", "Set by|m", "Action|num s"];
     let needs = [format!("delete:{name}")];
-    let delete = viewer.button("Delete topic", Style::Danger, &url.join("delete"), &needs).await;
     let body = html! {
         (head)
-        (parts::table("Settings", &["Setting|mono", "Value|mono", "Set by", "Action|num s"], rows))
-        div.pager { (delete) }
+        @for (title, rows) in sections {
+            h2 { (title) }
+            (parts::table(title, &columns, rows))
+        }
+        @if kind.allows(Action::Delete) {
+            div.pager {
+                (viewer.button("Delete topic", Style::Danger, &url.join("delete"), &needs).await)
+            }
+        }
     };
     Reply::page(name, Refresh::Never, body)
+}
+
+async fn setting_cells(
+    viewer: &Viewer,
+    topic: &TopicDescription,
+    kind: Kind,
+    entry: &ConfigEntry,
+    meaning: &str,
+) -> Vec<Markup> {
+    let ConfigEntry { key, value, .. } = entry;
+    let setting = html! {
+        strong.mono { (key) }
+        div.muted { (parts::sentence(meaning)) }
+    };
+    let origin = html! {
+        @match &entry.policy {
+            Some(pattern) => {
+                "policy "
+                code { (pattern) }
+            }
+            None if entry.is_default => span.muted { "default" },
+            None => strong { "this topic" },
+        }
+    };
+
+    let is_fixed =
+        key == "streams" || (topic.is_store() && FIXED_IN_STORES.contains(&key.as_str()));
+    let url = Url::topic(&topic.name).join("alter").with("key", key).with("value", value);
+    let button = if kind.allows(Action::Alter) && !is_fixed {
+        viewer.button("Change", Style::Quiet, &url, &[format!("alter:{}", topic.name)]).await
+    } else {
+        html! {}
+    };
+    row![setting, value, origin, button]
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Cleanup;
 use super::kafka::{self, KafkaChange};
-use super::key::{ConfigKey, KEYS, policy_key_names};
+use super::key::{ConfigKey, policy_key_names};
 use super::validation::{Validation, parse_event_types, parse_subject};
 
 /// One setting, validated in isolation.
@@ -117,7 +117,7 @@ fn hint(suggestion: Option<&str>) -> String {
     match suggestion {
         Some(name) => format!("; did you mean {name:?}?"),
         None => {
-            let names: Vec<&str> = KEYS.iter().map(|doc| doc.name).collect();
+            let names: Vec<&str> = ConfigKey::all().map(ConfigKey::name).collect();
             format!(": the settings are {}", names.join(", "))
         }
     }

@@ -228,9 +228,8 @@ fn entries_mark_the_non_default_settings() {
 
 #[test]
 fn every_key_is_found_by_its_name() {
-    for doc in KEYS {
-        assert!(ConfigKey::of(doc.name) == Some(doc.key));
-    }
+    let documented = Vec::from_iter(KEYS.iter().map(|doc| ConfigKey::of(doc.name)));
+    assert_eq!(documented, Vec::from_iter(ConfigKey::all().map(Some)));
 }
 
 #[test]
@@ -341,4 +340,15 @@ fn a_command_has_a_duration_only_in_its_printed_form() {
     assert_eq!(decode("90m"), Some(Setting::RetentionTime(Some(5_400_000))));
     assert_eq!(decode("unlimited"), Some(Setting::RetentionTime(None)));
     assert_eq!(decode("1.5h"), None);
+}
+
+#[test]
+fn every_documented_choice_is_accepted() {
+    let lists = Vec::from_iter(KEYS.iter().filter_map(|doc| Some((doc.name, doc.choices()?))));
+    assert_eq!(lists.len(), 6);
+    for (key, choices) in lists {
+        for choice in choices {
+            assert_eq!(Setting::parse(key, choice).unwrap().value(), choice);
+        }
+    }
 }
