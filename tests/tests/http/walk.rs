@@ -74,6 +74,8 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
             Some("alter") => "key=retention-time&value=5h".to_owned(),
             Some("edit") => format!("value={}", encoded(&json!([HOSTILE]).to_string())),
             Some("set" | "dead-letter") => format!("topic={topic}&lock=2m&reason={hostile}"),
+            Some("add-partitions") => "total=16".to_owned(),
+            Some("compatibility") => "level=none".to_owned(),
             Some("publish") => format!("key={hostile}&value=1"),
             Some("stream" | "instance" | "start" | "send" | "send-all") => {
                 format!("key={hostile}&verb=cancel")

@@ -2,10 +2,12 @@
 //! shown, and the change acts on exactly that.
 
 pub(crate) mod access;
+pub(crate) mod compatibility;
 pub(crate) mod dead_letters;
 pub(crate) mod flows;
 pub(crate) mod groups;
 mod loss;
+pub(crate) mod partitions;
 pub(crate) mod publish;
 pub(crate) mod queues;
 pub(crate) mod replay;

@@ -77,6 +77,8 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/access/revoke", |it| Box::pin(changes::access::revoke(it))),
     ("/create-topic", |it| Box::pin(changes::topics::create(it))),
     ("/topics/{topic}/alter", |it| Box::pin(changes::topic_settings::alter(it))),
+    ("/topics/{topic}/add-partitions", |it| Box::pin(changes::partitions::add(it))),
+    ("/topics/{topic}/trim", |it| Box::pin(changes::partitions::trim(it))),
     ("/topics/{topic}/delete", |it| Box::pin(changes::topics::delete(it))),
     ("/topics/{topic}/publish", |it| Box::pin(changes::publish::publish(it))),
     ("/topics/{topic}/replay", |it| Box::pin(changes::replay::replay(it))),
@@ -98,6 +100,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/flows/{flow}/start", |it| Box::pin(changes::flows::start::start(it))),
     ("/flows/{flow}/send", |it| Box::pin(changes::flows::send(it))),
     ("/flows/{flow}/send-all", |it| Box::pin(changes::flows::bulk::send(it))),
+    ("/schemas/{subject}/compatibility", |it| Box::pin(changes::compatibility::set(it))),
     ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
 ];
 

@@ -105,16 +105,21 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
 
     let url = Url::new("/register-schema").with("subject", name);
     let register = viewer.button("Check or register a version", Style::Primary, &url, &[]).await;
+    let level = settings.compatibility.name().to_lowercase();
+    let url = Url::subject(name).join("compatibility").with("level", &level);
+    let needs = [format!("alter:schema.{name}")];
+    let change = viewer.button("Change compatibility", Style::Plain, &url, &needs).await;
+    let buttons = html! { (change) (register) };
     let command = format!("quipu schema show {}", shown::quoted(name));
     let references = shown::list(source.references.iter().map(|it| {
         shown::link(&Url::subject(&it.subject).with("version", it.version), &it.subject)
     }));
 
     let body = html! {
-        (parts::header(Some(("Schemas", "/schemas")), name, &command, register))
+        (parts::header(Some(("Schemas", "/schemas")), name, &command, buttons))
         div.figures.compact {
             (figure("Format", format_name(source.format), ""))
-            (figure("Compatibility", settings.compatibility.name().to_lowercase(), ""))
+            (figure("Compatibility", &level, ""))
             (figure("Schema id", selected.schema.id, ""))
             @if !source.references.is_empty() {
                 (figure("References", "", references))

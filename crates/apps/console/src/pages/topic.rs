@@ -172,7 +172,8 @@ pub(crate) async fn queues(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
-    let TopicPage { mut topic, head, .. } = TopicPage::load(viewer, "topic describe").await?;
+    let TopicPage { mut topic, summary, head } = TopicPage::load(viewer, "topic describe").await?;
+    let buttons = partition_buttons(viewer, &topic, Kind::of_described(&topic, &summary)).await;
     leaders::complete_topics(&viewer.admin, std::slice::from_mut(&mut topic)).await;
     let charts = history::section(viewer, Subject::Topic { name: &topic.name }).await?;
     let largest_bytes = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
@@ -210,10 +211,28 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (head)
         (charts)
+        (buttons)
         (parts::table("Partitions", &columns, rows))
         (pager)
     };
     Reply::live(&topic.name, body)
+}
+
+async fn partition_buttons(viewer: &Viewer, topic: &TopicDescription, kind: Kind) -> Markup {
+    let name = &topic.name;
+    let add = Url::topic(name).join("add-partitions").with("total", topic.partitions.len() + 1);
+    let trim = Url::topic(name).join("trim");
+    let needs = |action: &str| [format!("{action}:{name}")];
+    html! {
+        div.tools {
+            @if kind.allows(Action::AddPartitions) {
+                (viewer.button("Add partitions", Style::Plain, &add, &needs("alter")).await)
+            }
+            @if kind.allows(Action::Trim) {
+                (viewer.button("Delete records", Style::Danger, &trim, &needs("delete")).await)
+            }
+        }
+    }
 }
 
 pub(crate) async fn settings(viewer: &Viewer) -> Result<Reply> {
