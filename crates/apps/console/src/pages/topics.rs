@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use quipu_gateway::Result;
 use quipu_insight::summary::{Summary, TopicFigures};
-use quipu_insight::text;
+use quipu_insight::{flows, text};
+use quipu_types::dead_letters::TOPIC_SUFFIX;
 
 use super::groups;
+use crate::actions::SNAPSHOTS_SUFFIX;
 use crate::parts::{self, Tone, row};
 use crate::url::Url;
 use crate::viewer::{Reply, Style, Viewer};
@@ -39,13 +41,23 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         })
     });
     let count = topics.len();
+    // A filter or an order must not hide a topic under one that ranks lower.
+    let mut helpers = BTreeMap::<&str, Vec<&str>>::new();
+    if sort.is_empty() && !viewer.has("q") {
+        topics.retain(|&(name, _)| {
+            let Some(owner) = owner(name, &summary) else { return true };
+            helpers.entry(owner).or_default().push(name);
+            false
+        });
+    }
     let pager = parts::keep_page(viewer, &mut topics)?;
 
     let names = Vec::from_iter(topics.iter().map(|&(name, _)| name.clone()));
     let trends = Summary::named(viewer.client(), &names, &[]).await?;
     let rows = topics.iter().map(|(name, figures)| {
         let figures = trends.topics.get(*name).unwrap_or(figures);
-        cells(name, figures, lags.get(name.as_str()), &summary)
+        let folded = helpers.get(name.as_str()).map(Vec::as_slice).unwrap_or_default();
+        cells(name, folded, figures, lags.get(name.as_str()), &summary)
     });
 
     let sort_link = |label: &str, key: &str| {
@@ -99,21 +111,54 @@ pub(super) fn worst_lags(summary: &Summary) -> BTreeMap<&str, GroupLag<'_>> {
     worst
 }
 
+/// The visible topic under which a helper topic is listed. An owner is never a helper itself.
+fn owner<'s>(name: &str, summary: &'s Summary) -> Option<&'s str> {
+    let parent = match flows::of_topic(name) {
+        Some(flow) => format!("flow.{flow}.events"),
+        None => name
+            .strip_suffix(TOPIC_SUFFIX)
+            .or_else(|| name.strip_suffix(SNAPSHOTS_SUFFIX))?
+            .to_owned(),
+    };
+    let (parent, _) = summary.topics.get_key_value(&parent).filter(|_| parent != name)?;
+    Some(owner(parent, summary).unwrap_or(parent))
+}
+
+/// What needs attention in a topic, apart from a lag.
+fn trouble(name: &str, topic: &TopicFigures) -> Option<Markup> {
+    if !topic.is_complete {
+        return Some(Tone::Broken.status("No leader"));
+    }
+    let open = topic.dead_letters.filter(|open| *open > 0)?;
+    Some(html! {
+        a href=(Url::dead_letters(name)) {
+            (Tone::Broken.status(shown::counted(open, "dead letter")))
+        }
+    })
+}
+
+fn title(name: &str, helpers: &[&str], summary: &Summary) -> Markup {
+    html! {
+        (shown::topic(name))
+        @for helper in helpers {
+            div.helper {
+                (shown::topic(helper))
+                @if let Some(status) = trouble(helper, &summary.topics[*helper]) { (status) }
+            }
+        }
+    }
+}
+
 fn cells(
     name: &str,
+    helpers: &[&str],
     topic: &TopicFigures,
     lag: Option<&GroupLag<'_>>,
     summary: &Summary,
 ) -> Vec<Markup> {
     let complete = |value: String| shown::if_known(topic.is_complete, value);
-    let lag = if !topic.is_complete {
-        Tone::Broken.status("No leader")
-    } else if let Some(open @ 1..) = topic.dead_letters {
-        html! {
-            a href=(Url::dead_letters(name)) {
-                (Tone::Broken.status(shown::counted(open, "dead letter")))
-            }
-        }
+    let lag = if let Some(status) = trouble(name, topic) {
+        status
     } else if !summary.has_all_groups {
         shown::unknown()
     } else if let Some(lag) = lag {
@@ -129,7 +174,7 @@ fn cells(
     let rate = shown::or_unknown(topic.rate.map(shown::rate));
     let trend = chart::trend(&topic.rates, topic.rate, 1.0);
     row![
-        shown::topic(name),
+        title(name, helpers, summary),
         rate,
         trend,
         complete(shown::number(topic.records)),
@@ -137,4 +182,28 @@ fn cells(
         topic.partitions,
         lag
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_helper_topic_is_folded_only_under_a_visible_owner() {
+        let cases = [
+            ("stock", None),
+            ("stock.dlq", Some("stock")),
+            ("stock.snapshots", Some("stock")),
+            ("stock.snapshots.dlq", Some("stock")),
+            ("hidden.dlq", None),
+            ("flow.pay.events", None),
+            ("flow.pay.definition", Some("flow.pay.events")),
+            ("flow.pay.events.dlq", Some("flow.pay.events")),
+        ];
+        let topics = cases.map(|(name, _)| (name.to_owned(), TopicFigures::default())).into();
+        let summary = Summary { topics, ..Summary::default() };
+        for (name, expected) in cases {
+            assert_eq!(owner(name, &summary), expected, "{name}");
+        }
+    }
 }
