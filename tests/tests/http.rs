@@ -14,6 +14,7 @@ mod queues;
 mod sample;
 mod stores;
 mod streams;
+mod topics;
 mod verdicts;
 mod walk;
 
@@ -31,7 +32,7 @@ use serde_json::Value;
 use self::curl::Curl;
 use self::{
     api::*, bad_input::*, changes::*, flows::*, letters::*, pages::*, queues::*, stores::*,
-    streams::*, walk::*,
+    streams::*, topics::*, walk::*,
 };
 use crate::cli::operator::Operator;
 use crate::security::cases;
@@ -101,6 +102,7 @@ async fn the_console_deletes_only_what_it_has_previewed() -> Result<()> {
     cases! {
         plain;
         a_topic_is_changed_as_previewed
+        a_preview_counts_the_records_that_are_lost
         a_group_is_changed_as_previewed
         only_the_previewed_transaction_is_aborted
         only_the_previewed_dead_letters_are_settled
@@ -134,6 +136,8 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         the_title_the_header_and_a_dialog_name_the_cluster
         paging_and_searching_yield_each_record_once
         every_route_checks_host_and_origin_and_follows_the_settings
+        partitions_and_compatibility_change_as_previewed
+        a_download_has_every_match_oldest_first
         a_replay_copies_the_previewed_records
         a_stream_is_the_same_in_the_command_and_in_the_timeline
         a_saga_opens_at_its_failed_step

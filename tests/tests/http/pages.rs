@@ -129,9 +129,10 @@ pub(super) async fn paging_and_searching_yield_each_record_once(plain: &Plain) -
     for topic in ["mixed", "gaps", "large"] {
         let stored = read_all(&plain.client, topic).await?;
         let wanted = Vec::from_iter((0..70).map(|n| numbered(topic, n).value));
-        for query in ["", "?q=n%3C70"] {
+        for query in ["", "?q=n%3C70", "?oldest=1", "?oldest=1&q=n%3C70"] {
             let place = |it: &Record| format!("{topic}/{}@{}", it.partition, it.offset);
-            let matches = stored.iter().filter(|it| query.is_empty() || wanted.contains(&it.value));
+            let matches =
+                stored.iter().filter(|it| !query.contains("q=") || wanted.contains(&it.value));
             let (found, steps) = follow(plain, format!("/topics/{topic}{query}")).await?;
             ensure!(sorted(found.clone()) == sorted(matches.map(place)), "{query}: {found:?}");
             ensure!(steps > 0 || topic != "large", "one request has read the whole topic");

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod dead_letters;
+pub(crate) mod download;
 pub(crate) mod findings;
 pub(crate) mod flows;
 pub(crate) mod gaps;

@@ -27,6 +27,7 @@ const PAGES: &[(&str, Handler)] = &[
     ("/topics", |it| Box::pin(pages::topics::page(it))),
     ("/topics/{topic}", |it| Box::pin(pages::records::page(it))),
     ("/topics/{topic}/rows", |it| Box::pin(pages::records::rows(it))),
+    ("/topics/{topic}/download", |it| Box::pin(pages::download::records(it))),
     ("/topics/{topic}/volume", |it| Box::pin(pages::volume::part(it))),
     ("/topics/{topic}/figures", |it| Box::pin(pages::topic::figures(it))),
     ("/topics/{topic}/groups", |it| Box::pin(pages::topic::groups(it))),
@@ -221,11 +222,11 @@ async fn render(console: &Console, viewer: &Viewer, reply: Result<Reply>) -> Res
         Ok(Reply::Page(page)) => page,
         Ok(Reply::Part(part)) => return Ok(console.html(StatusCode::OK, part)),
         Ok(Reply::Redirect(url)) => return Ok(console.redirect(&url.to_string())),
-        Ok(Reply::Download(name, bytes)) => {
+        Ok(Reply::Download(name, body)) => {
             let disposition = format!("attachment; filename=\"{name}\"");
             let headers =
                 [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, &disposition)];
-            return Ok((headers, bytes).into_response());
+            return Ok((headers, body).into_response());
         }
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => return Err(problem),
         Err(problem) => layout::failure(&problem),

@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::http::StatusCode;
-use bytes::Bytes;
 use maud::{Markup, html};
 use quipu_client::{Admin, Client, ErrorCode};
 use quipu_gateway::{Problem, Query, Result, Session};
@@ -38,7 +38,7 @@ pub(crate) enum Reply {
     Part(Markup),
     Redirect(Url),
     /// A file's name and content.
-    Download(String, Bytes),
+    Download(String, Body),
 }
 
 pub(crate) struct Page {

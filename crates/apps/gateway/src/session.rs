@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use bytes::Bytes;
 use futures::future::{BoxFuture, LocalBoxFuture};
 use parking_lot::Mutex;
 use quipu_client::transport::{CLAIMED_ADDRESS, Channel, Transport};
@@ -56,6 +57,11 @@ impl Session {
         job: impl FnOnce() -> LocalBoxFuture<'static, Result<T>> + Send + 'static,
     ) -> Result<T> {
         self.share.run(job).await
+    }
+
+    /// Charges a part of a streamed response to the principal's memory, until it is written.
+    pub fn reserve(&self, part: &[u8]) -> Result<Bytes> {
+        self.share.memory.append(<_>::default(), part, None).map(Bytes::from_owner)
     }
 
     /// Publishes to the topic that has the name now, even if the session remembers a deleted one.

@@ -81,7 +81,7 @@ pub struct Extent {
     pub ranges: BTreeMap<u32, Range<u64>>,
     gaps: BTreeMap<u32, OffsetGaps>,
     pub copies: Copies,
-    /// The first undecodable batch that [`Self::take`] has met in each partition.
+    /// The first undecodable batch that [`Self::take`] or a forward search has met in each partition.
     pub undecodable: BTreeMap<u32, Arc<Corrupt>>,
 }
 

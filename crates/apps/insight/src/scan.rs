@@ -1,7 +1,9 @@
 //! Searches a topic from its newest record backwards, in steps of bounded cost.
 //!
 //! A partition can only be read forwards, so a step reads windows of offsets, each below the previous
-//! one, and merges the partitions by time.
+//! one, and merges the partitions by time. [`oldest`] searches in the other direction.
+
+mod forward;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use quipu_client::{Record, Result, TimestampMs};
 use tokio::time::Instant;
 
+pub use self::forward::oldest;
 use crate::decode::{Decoder, Resolved};
 use crate::extent::{Extent, Portion, READ_BYTES_MAX, size};
 use crate::filter::{Content, Filter};
@@ -20,9 +23,9 @@ const STEP_BYTES: usize = 32 << 20;
 
 /// The result of a step.
 pub struct Step<R> {
-    /// The matches, newest first.
+    /// The matches, in the order of the search.
     pub rows: Vec<R>,
-    /// The time back to which the search has come.
+    /// The time to which the search has come.
     pub reached: Option<TimestampMs>,
     /// Whether a batch, or a value that the filter needed, could not be decoded.
     pub has_undecoded: bool,

@@ -181,7 +181,10 @@ async fn buttons(viewer: &Viewer, letter: &DeadLetter, content: &Content<'_>) ->
 
 pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {
     let Record { topic, partition, offset, value, .. } = selection::record(viewer).await?;
-    Ok(Reply::Download(format!("{topic}-{partition}-{offset}.bin"), value.unwrap_or_default()))
+    Ok(Reply::Download(
+        format!("{topic}-{partition}-{offset}.bin"),
+        value.unwrap_or_default().into(),
+    ))
 }
 
 fn readable(bytes: &[u8]) -> String {

@@ -1,7 +1,8 @@
-//! The records of a topic, newest first.
+//! The records of a topic, newest or oldest first.
 //!
 //! A response has the rows of one step of the search. If it has `data-next`, the script requests the
 //! next step, and joins the rows. `before` is where a step starts, and `after` where the live view ends.
+//! With the oldest first, a step starts at `after`.
 
 use maud::{Markup, html};
 use quipu_client::{End, Start, TimestampMs};
@@ -18,7 +19,7 @@ use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
 /// The parameters that stay when the viewer turns the page.
-const VIEW: [&str; 5] = ["from", "until", "partitions", "q", "col"];
+const VIEW: [&str; 6] = ["from", "until", "partitions", "q", "col", "oldest"];
 /// The label of each time range, and its parameter `from`.
 const RANGES: [(&str, &str); 5] = [
     ("All time", ""),
@@ -195,6 +196,10 @@ pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
     step(viewer).await.map(Reply::Part)
 }
 
+fn is_oldest_first(viewer: &Viewer) -> bool {
+    viewer.has("oldest") && !viewer.has("live")
+}
+
 /// The parameters of the view, except some.
 fn view_without(names: &[&str]) -> Vec<&'static str> {
     VIEW.into_iter().chain(["live"]).filter(|name| !names.contains(name)).collect()
@@ -228,6 +233,8 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
         viewer.url(&view_without(&["q"])).with_all("q", terms.iter().filter(|it| *it != term))
     };
     let toggle_url = viewer.url(&view_without(&["live", "until"])).with_flag("live", !is_live);
+    let download =
+        Url::topic(&viewer.name).join("download").keep(&viewer.query, &selection::PARAMETERS);
 
     html! {
         div.tools {
@@ -246,6 +253,7 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
                     }
                 }
             }
+            @if !is_live { (order_menu(viewer)) }
             @for term in &terms {
                 a.chip href=(url_without_term(term)) aria-label={ "Remove the filter " (term) } {
                     span { (term) }
@@ -262,12 +270,25 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
                     autocomplete="off"
                     placeholder="Any text, key = permit-1, or amount > 100";
             }
+            a.button href=(download) { (icon("download")) "Download" }
             a.button.on[is_live] href=(toggle_url) {
                 @if is_live {
                     (icon("pause")) "Pause"
                 } @else {
                     (icon("play")) "Live"
                 }
+            }
+        }
+    }
+}
+
+fn order_menu(viewer: &Viewer) -> Markup {
+    html! {
+        form action=(viewer.path) data-submit {
+            (viewer.hidden(&view_without(&["oldest"])))
+            select name="oldest" aria-label="Order" {
+                option value="" { "Newest first" }
+                option value="1" selected[is_oldest_first(viewer)] { "Oldest first" }
             }
         }
     }
@@ -331,7 +352,7 @@ struct Progress {
     searched: u64,
     /// The number of matches.
     found: usize,
-    /// The time back to which the search has come.
+    /// The time to which the search has come.
     reached: Option<TimestampMs>,
     /// Whether a notice names records that the search cannot cover.
     has_gaps: bool,
@@ -367,9 +388,13 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     );
 
     let count = if is_live { ROWS } else { ROWS.saturating_sub(found) };
-    let step =
-        scan::newest(&mut rest, &viewer.session.decoder, &filter, count, |it| Row::new(it, &paths))
-            .await?;
+    let decoder = &viewer.session.decoder;
+    let step = if is_oldest_first(viewer) {
+        Box::pin(scan::oldest(&mut rest, decoder, &filter, count, |it, _| Row::new(it, &paths)))
+            .await?
+    } else {
+        scan::newest(&mut rest, decoder, &filter, count, |it| Row::new(it, &paths)).await?
+    };
     if automatic.is_empty() {
         automatic = automatic_columns(&step.rows);
     }
@@ -491,20 +516,26 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
     let Progress { rest, start, newer, searched, found, reached, has_gaps } = progress;
     let page = Url::topic(&viewer.name).keep(&viewer.query, &VIEW);
     let is_first = !viewer.has("searched");
+    let is_forward = is_oldest_first(viewer);
+    let further = if is_forward { "Newer" } else { "Older" };
+    let continued = |url: &Url| {
+        if is_forward { url.with("after", rest.starts()) } else { url.with("before", rest.ends()) }
+    };
     let next = if *found < ROWS && !rest.is_empty() {
-        Some(next.with("before", rest.ends()).with("searched", searched))
+        Some(continued(next).with("searched", searched))
     } else {
         None
     };
     // Put the page's start offsets into the browser's address, so that a reload or a shared link
     // shows the same rows.
-    let pinned = if is_first && (*found > 0 || next.is_some()) {
+    let pinned = if is_first && !is_forward && (*found > 0 || next.is_some()) {
         Some(page.with("before", start))
     } else {
         None
     };
     let is_filtered = !selection::terms(viewer).is_empty();
-    let is_narrowed = ["from", "until", "partitions", "before"].iter().any(|it| viewer.has(it));
+    let is_narrowed =
+        ["from", "until", "partitions", "before", "after"].iter().any(|it| viewer.has(it));
 
     html! {
         section #results data-next=[&next] data-url=[pinned] {
@@ -522,9 +553,10 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                         @if rest.is_empty() && *has_gaps {
                             ", in what could be searched"
                         } @else if rest.is_empty() {
-                            ", and none is older"
+                            ", and none is " (further.to_lowercase())
                         } @else if let Some(time) = reached {
-                            ", back to " (shown::time(*time))
+                            @if is_forward { ", up to " } @else { ", back to " }
+                            (shown::time(*time))
                         }
                     }
                     @if next.is_some() {
@@ -532,14 +564,16 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                     }
                     a.end href=(page) {
                         (icon("refresh"))
-                        @if is_first && *newer > 0 {
+                        @if is_forward {
+                            "Oldest"
+                        } @else if is_first && *newer > 0 {
                             (shown::counted(newer, "newer record"))
                         } @else {
                             "Newest"
                         }
                     }
                     @if next.is_none() && !rest.is_empty() {
-                        a href=(page.with("before", rest.ends())) { "Older" }
+                        a href=(continued(&page)) { (further) }
                     }
                 }
             }
@@ -557,7 +591,8 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                         "filter",
                         "No record matches",
                         "Remove a filter, or widen the time range. A filter is a text, \
-                         or a condition such as key = permit-1, with =, !=, < or >.",
+                         or a condition such as key = permit-1, with =, !=, <, > or contains. \
+                         Join conditions with \"and\" or \"or\".",
                         "",
                     ))
                 } @else {
@@ -570,7 +605,7 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                 }
             } @else if next.is_none() && !rest.is_empty() {
                 div.pager {
-                    a.button rel="next" href=(page.with("before", rest.ends())) { "Older records" }
+                    a.button rel="next" href=(continued(&page)) { (further) " records" }
                 }
             }
         }
