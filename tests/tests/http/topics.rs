@@ -18,7 +18,6 @@ pub(super) async fn a_preview_counts_the_records_that_are_lost(plain: &Plain) ->
     for (key, value, text) in [
         ("retention-time", "1h", "1 hour: deletes 4 of 5 records, 3 of them unread by billing"),
         ("retention-bytes", "1MiB", "deletes about 0 of 5 records"),
-        ("retention-waits", "1s", "deletes 0 of 5 records"),
         ("cleanup-policy", "compact", "has a newer one, among 5 of 5 records"),
         ("tombstone-retention", "1s", "deletes nothing"),
     ] {

@@ -173,20 +173,16 @@ fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Marku
 }
 
 /// A list of values. Its first entry has the label `unset`, and submits the empty text.
-fn choice(label: &str, name: &str, value: &str, unset: &str, values: &[&str]) -> Markup {
+fn choice(viewer: &Viewer, label: &str, name: &str, unset: &str, values: &[&str]) -> Markup {
     // A link may have another spelling. The form must submit the value that was previewed.
-    let is_unlisted = !value.is_empty() && !values.contains(&value);
-    html! {
-        label {
-            (label)
-            select name=(name) {
-                option value="" { (unset) }
-                @for it in values.iter().copied().chain(is_unlisted.then_some(value)) {
-                    option value=(it) selected[it == value] { (it) }
-                }
-            }
-        }
+    let chosen = viewer.text(name);
+    let is_unlisted = !chosen.is_empty() && !values.contains(&chosen.as_str());
+    let mut options = vec![("", unset)];
+    options.extend(values.iter().map(|it| (*it, *it)));
+    if is_unlisted {
+        options.push((chosen.as_str(), chosen.as_str()));
     }
+    parts::choice(viewer, label, name, options)
 }
 
 fn position_help() -> Markup {

@@ -13,8 +13,7 @@ pub(crate) async fn set(viewer: &Viewer) -> Result<Reply> {
     let schemas = viewer.client().schemas();
     let names = Vec::from_iter(Compatibility::ALL.iter().copied().map(name));
     let names = Vec::from_iter(names.iter().map(String::as_str));
-    let chosen = viewer.text("level");
-    let fields = choice("Compatibility", "level", &chosen, "the registry's default", &names);
+    let fields = choice(viewer, "Compatibility", "level", "the registry's default", &names);
 
     let act = async |is_confirmed: bool| {
         let level = viewer.get::<Compatibility>("level")?;

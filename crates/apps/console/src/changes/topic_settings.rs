@@ -32,16 +32,16 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
         Ok(Outcome::Preview(preview, Some(format!("Change {key}"))))
     };
     let title = format!("Change a setting of {name}");
-    Change::new(viewer, title, Some(fields(&key, &value))).run(act).await
+    Change::new(viewer, title, Some(fields(viewer, &key, &value))).run(act).await
 }
 
-fn fields(key: &str, value: &str) -> Markup {
+fn fields(viewer: &Viewer, key: &str, value: &str) -> Markup {
     // The node rejects an unknown key, and suggests the right one.
     let doc = KeyDoc::of(key);
     html! {
         (hidden("key", key))
         @if let Some(choices) = doc.and_then(KeyDoc::choices) {
-            (choice(key, "value", value, "the policy or the default", &choices))
+            (choice(viewer, key, "value", "the policy or the default", &choices))
         } @else {
             (input(key, "value", value, "default"))
             p.muted {

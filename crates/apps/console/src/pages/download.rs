@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use quipu_client::{Error, framework};
+use quipu_client::Error;
 use quipu_gateway::{Problem, Result, Session};
 use quipu_insight::document::Document;
 use quipu_insight::extent::Extent;
@@ -30,13 +30,9 @@ struct Download {
 pub(crate) async fn records(viewer: &Viewer) -> Result<Reply> {
     let filter = selection::filter(viewer)?;
     let rest = selection::extent(viewer).await?;
-    let selected = rest.ranges.len();
-    let total = framework::topic(viewer.client(), &viewer.name).await?.partitions() as usize;
-    let name = if selected < total {
-        format!("{}.{selected}-of-{total}-partitions.jsonl", rest.topic)
-    } else {
-        format!("{}.jsonl", rest.topic)
-    };
+    let has_gaps = Box::pin(super::gaps::notice(viewer)).await?.is_some();
+    let ending = if has_gaps { "partial.jsonl" } else { "jsonl" };
+    let name = format!("{}.{ending}", rest.topic);
 
     // A failure of the first part, such as a missing permission, can still be shown as a page.
     let download = Download { session: Arc::clone(&viewer.session), filter, rest };

@@ -57,7 +57,7 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let counts = Vec::from_iter(offset_sums.windows(2).map(|pair| pair[1].saturating_sub(pair[0])));
     let count_max = counts.iter().copied().fold(1, u64::max);
 
-    let page = Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col"]);
+    let page = Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col", "oldest"]);
     let position = |bar| format!("@{}", document::time(time(bar)));
     Ok(Reply::Part(html! {
         // The bars can be hidden from screen readers, because the menu of time ranges also selects

@@ -76,6 +76,7 @@ pub async fn oldest<R>(
 
         let portion = extent.portion(head.partition, head.unread.clone(), window_records).await?;
         if let Some(batch) = portion.first_undecodable {
+            step.has_undecoded = true;
             extent.undecodable.entry(head.partition).or_insert(batch);
         }
         read_bytes += portion.records.iter().map(size).sum::<usize>();
