@@ -2,13 +2,17 @@
 //! shown, and the change acts on exactly that.
 
 pub(crate) mod access;
+pub(crate) mod compatibility;
 pub(crate) mod dead_letters;
 pub(crate) mod flows;
 pub(crate) mod groups;
+mod loss;
+pub(crate) mod partitions;
 pub(crate) mod publish;
 pub(crate) mod queues;
 pub(crate) mod replay;
 pub(crate) mod schemas;
+pub(crate) mod topic_settings;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
@@ -166,6 +170,19 @@ fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Marku
             }
         }
     }
+}
+
+/// A list of values. Its first entry has the label `unset`, and submits the empty text.
+fn choice(viewer: &Viewer, label: &str, name: &str, unset: &str, values: &[&str]) -> Markup {
+    // A link may have another spelling. The form must submit the value that was previewed.
+    let chosen = viewer.text(name);
+    let is_unlisted = !chosen.is_empty() && !values.contains(&chosen.as_str());
+    let mut options = vec![("", unset)];
+    options.extend(values.iter().map(|it| (*it, *it)));
+    if is_unlisted {
+        options.push((chosen.as_str(), chosen.as_str()));
+    }
+    parts::choice(viewer, label, name, options)
 }
 
 fn position_help() -> Markup {

@@ -27,6 +27,7 @@ const PAGES: &[(&str, Handler)] = &[
     ("/topics", |it| Box::pin(pages::topics::page(it))),
     ("/topics/{topic}", |it| Box::pin(pages::records::page(it))),
     ("/topics/{topic}/rows", |it| Box::pin(pages::records::rows(it))),
+    ("/topics/{topic}/download", |it| Box::pin(pages::download::records(it))),
     ("/topics/{topic}/volume", |it| Box::pin(pages::volume::part(it))),
     ("/topics/{topic}/figures", |it| Box::pin(pages::topic::figures(it))),
     ("/topics/{topic}/groups", |it| Box::pin(pages::topic::groups(it))),
@@ -76,7 +77,9 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/access/disable", |it| Box::pin(changes::access::disable(it))),
     ("/access/revoke", |it| Box::pin(changes::access::revoke(it))),
     ("/create-topic", |it| Box::pin(changes::topics::create(it))),
-    ("/topics/{topic}/alter", |it| Box::pin(changes::topics::alter(it))),
+    ("/topics/{topic}/alter", |it| Box::pin(changes::topic_settings::alter(it))),
+    ("/topics/{topic}/add-partitions", |it| Box::pin(changes::partitions::add(it))),
+    ("/topics/{topic}/trim", |it| Box::pin(changes::partitions::trim(it))),
     ("/topics/{topic}/delete", |it| Box::pin(changes::topics::delete(it))),
     ("/topics/{topic}/publish", |it| Box::pin(changes::publish::publish(it))),
     ("/topics/{topic}/replay", |it| Box::pin(changes::replay::replay(it))),
@@ -98,6 +101,7 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/flows/{flow}/start", |it| Box::pin(changes::flows::start::start(it))),
     ("/flows/{flow}/send", |it| Box::pin(changes::flows::send(it))),
     ("/flows/{flow}/send-all", |it| Box::pin(changes::flows::bulk::send(it))),
+    ("/schemas/{subject}/compatibility", |it| Box::pin(changes::compatibility::set(it))),
     ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
 ];
 
@@ -218,11 +222,11 @@ async fn render(console: &Console, viewer: &Viewer, reply: Result<Reply>) -> Res
         Ok(Reply::Page(page)) => page,
         Ok(Reply::Part(part)) => return Ok(console.html(StatusCode::OK, part)),
         Ok(Reply::Redirect(url)) => return Ok(console.redirect(&url.to_string())),
-        Ok(Reply::Download(name, bytes)) => {
+        Ok(Reply::Download(name, body)) => {
             let disposition = format!("attachment; filename=\"{name}\"");
             let headers =
                 [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, &disposition)];
-            return Ok((headers, bytes).into_response());
+            return Ok((headers, body).into_response());
         }
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => return Err(problem),
         Err(problem) => layout::failure(&problem),
