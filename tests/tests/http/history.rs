@@ -9,6 +9,8 @@ use quipu_testkit::{Cluster, ClusterOptions, until};
 
 use super::{Plain, WAIT};
 
+const COPIED: &str = "copied the history";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits until a group and a queue are behind"]
 async fn the_history_outlasts_a_leader_and_the_pages_say_since_when() -> Result<()> {
@@ -49,11 +51,30 @@ async fn the_history_outlasts_a_leader_and_the_pages_say_since_when() -> Result<
     })
     .await?;
 
-    let after = Summary::charted(&plain.client, request).await?.chart;
-    let new_points = usize::try_from((after.end_ms - before.end_ms) / after.step_ms)?;
-    ensure!(after.waiting.iter().nth_back(new_points) == Some(&Some(1.0)), "{after:?}");
-
     survivor.get("/groups/billing?range=7d").await?.is(400, "24h")?;
+
+    for id in [leader, leader % 3 + 1, (leader + 1) % 3 + 1] {
+        let node = plain.cluster.node(id);
+        if id != leader {
+            node.kill()?;
+        }
+        let copy_count = node.log().matches(COPIED).count();
+        node.start()?;
+        until("the node has copied the history", WAIT, async || {
+            ensure!(node.log().matches(COPIED).count() > copy_count, "node {id}");
+            Ok(())
+        })
+        .await?;
+    }
+
+    until("the chart has a point from before the rolling restart", WAIT, async || {
+        let after = Summary::charted(&plain.client, request.clone()).await?.chart;
+        let new_points = usize::try_from((after.end_ms - before.end_ms) / before.step_ms)?;
+        ensure!(after.waiting.iter().nth_back(new_points) == Some(&Some(1.0)), "{after:?}");
+        Ok(())
+    })
+    .await?;
+
     plain.cluster.end();
     Ok(())
 }

@@ -84,6 +84,7 @@ async fn copy_if_longer(broker: &Broker, node: NodeId) -> Result<(), String> {
         tracing::warn!(%node, "the history is too large, and only a part of it was copied");
     }
     *history.copied_start_ms.lock() = Some(copied_start_ms);
+    tracing::info!(%node, "copied the history of rates and lags");
     Ok(())
 }
 
