@@ -18,7 +18,7 @@ use quipu_client::framework::with_jitter;
 use quipu_types::{ErrorCode, TimestampMs};
 
 use crate::error::{Error, Observer, Result};
-use crate::manifest::{Manifest, VERSION};
+use crate::manifest::{Manifest, VERSION, new_run_id};
 use crate::repository::{Folder, Repository, backup_name, time_text};
 use crate::vault::Vault;
 use crate::verify::Summary;
@@ -350,11 +350,6 @@ impl<'a> Run<'a> {
     async fn save_progress(&self) -> Result<()> {
         self.progress.save(&self.copier).await
     }
-}
-
-fn new_run_id() -> String {
-    let (_, low_bits) = uuid::Uuid::new_v4().as_u64_pair();
-    format!("{low_bits:016x}")
 }
 
 fn object_names(manifest: &Manifest) -> BTreeSet<String> {

@@ -2,6 +2,7 @@
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+pub(crate) const FOREIGN: &str = "it is not a file of these backups";
 pub(crate) const NOT_AUTHENTIC: &str =
     "it fails authentication, so it was changed, renamed, or written without the key";
 

@@ -10,8 +10,8 @@
 mod create;
 mod erasures;
 mod error;
-mod latest;
 pub mod manifest;
+mod marks;
 mod prune;
 mod reader;
 mod repository;

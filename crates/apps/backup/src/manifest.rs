@@ -280,14 +280,11 @@ impl Partition {
     }
 
     fn is_valid(&self) -> bool {
-        let is_hex = |text: &str, digits| {
-            text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        };
         let is_valid_object = |object: &Object| {
             object.start.max(self.log_start) < object.end
                 && object.end <= self.end
                 && object.bytes <= OBJECT_BYTES_MAX
-                && is_hex(&object.run, RUN_DIGITS)
+                && is_run(&object.run)
                 && is_hex(&object.sha256, SHA256_DIGITS)
         };
 
@@ -310,6 +307,19 @@ impl Object {
         // The stem is `START-END-RUN-SHA256`.
         stem.split('-').nth(2)
     }
+}
+
+pub(crate) fn new_run_id() -> String {
+    let (_, low_bits) = uuid::Uuid::new_v4().as_u64_pair();
+    format!("{low_bits:016x}")
+}
+
+pub(crate) fn is_run(text: &str) -> bool {
+    is_hex(text, RUN_DIGITS)
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 mod as_base64 {

@@ -14,7 +14,7 @@ use quipu_types::TimestampMs;
 
 use crate::error::{Error, Observer, Result};
 use crate::manifest::Object;
-use crate::repository::{Folder, Repository, backup_name, erasure_name};
+use crate::repository::{Folder, Repository, backup_name, erasure_name, time_in};
 use crate::verify::Inventory;
 use keep::Candidate;
 pub use keep::Keep;
@@ -54,7 +54,7 @@ pub struct Prune<'a> {
 }
 
 impl<'a> Prune<'a> {
-    /// Fails if a manifest that is kept cannot be read, or if the newest backup is damaged or
+    /// Fails if a manifest that is kept is unsupported, or if the newest backup is damaged or
     /// missing. `now` gives the age only of files that no backup needs.
     pub async fn plan(repository: &'a Repository, keep: Keep, now: TimestampMs) -> Result<Self> {
         // A lost manifest can be put back only while its objects exist.
@@ -116,7 +116,7 @@ impl<'a> Prune<'a> {
         // deleted. Read the new progress files, so that those objects are kept.
         self.spare_used().await?;
         let objects = self.old_objects().into_keys().map(|name| (Folder::Data, name));
-        let marks = self.unused.marks.keys().map(|name| (Folder::Damaged, name));
+        let marks = self.unused.marks.values().flatten().map(|name| (Folder::Damaged, name));
         let erasures = self.erasures.iter().map(|name| (Folder::Erasures, name));
         let files: Vec<_> = objects.chain(marks).chain(erasures).collect();
 
@@ -147,10 +147,10 @@ impl<'a> Prune<'a> {
             // A finishing run writes its manifest and then deletes its progress file. Listing the
             // progress files first therefore finds at least one of the two.
             for folder in [Folder::Unfinished, Folder::Backups] {
-                for name in self.repository.list(folder).await?.into_keys() {
+                for (name, entry) in self.repository.list(folder).await? {
                     let is_new = self.visited_files.insert((folder, name.clone()));
                     if is_new {
-                        self.spare(folder, &name).await?;
+                        self.spare(folder, &name, entry.modified).await?;
                     }
                 }
             }
@@ -161,13 +161,16 @@ impl<'a> Prune<'a> {
     }
 
     /// Keeps the objects and erasures that one manifest or progress file needs.
-    async fn spare(&mut self, folder: Folder, name: &str) -> Result<()> {
+    async fn spare(&mut self, folder: Folder, name: &str, written: TimestampMs) -> Result<()> {
         // A progress file has the name of its run, and may not list that run's latest uploads yet,
-        // so spare all objects of the run. Also spare files that no run has written.
-        self.unused.data.retain(|object, _| Object::run_in(object).is_some_and(|run| run != name));
+        // so spare all objects of the run.
+        self.unused.data.retain(|object, _| Object::run_in(object) != Some(name));
 
         let manifest = match self.repository.load(folder, name).await {
             Err(error) if error.is_not_found() => return Ok(()),
+            Err(Error::DamagedManifest { why, .. }) => {
+                return Box::pin(self.spare_unknown(folder, name, written, &why)).await;
+            }
             Err(error) => return Err(error),
             Ok(manifest) => manifest,
         };
@@ -181,6 +184,29 @@ impl<'a> Prune<'a> {
         // A restore needs every erasure that its backup does not include yet.
         let erased: BTreeSet<_> = manifest.erased.into_iter().map(erasure_name).collect();
         self.erasures.retain(|name| erased.contains(name));
+        Ok(())
+    }
+
+    /// Keeps all that an unreadable file may need, because an intact copy may replace it.
+    async fn spare_unknown(
+        &mut self,
+        folder: Folder,
+        name: &str,
+        written: TimestampMs,
+        why: &str,
+    ) -> Result<()> {
+        if let Some(time) = time_in(name)
+            && !self.repository.backups().await?.contains(&time)
+        {
+            // It is known to be foreign.
+            return Ok(());
+        }
+
+        let why = format!("{why}; older objects are kept until it expires or you delete it");
+        self.repository.report_ignored(folder, name, &why);
+        self.unused.data.retain(|_, object| object.modified > written);
+        self.unused.marks.clear();
+        self.erasures.clear();
         Ok(())
     }
 }

@@ -11,8 +11,9 @@ use quipu_types::erasure::{ErasedTopic, Erasure};
 use quipu_types::{ClusterId, TimestampMs};
 use serde::Serialize;
 
-use crate::error::{Error, NOT_AUTHENTIC, Result};
-use crate::manifest::{ErasureId, InvalidManifest, Manifest};
+use crate::error::{Error, FOREIGN, NOT_AUTHENTIC, Result};
+use crate::manifest::{ErasureId, InvalidManifest, Manifest, Object, is_run};
+use crate::marks::subject_of;
 use crate::reader::MISSING;
 use crate::vault::Vault;
 
@@ -45,6 +46,24 @@ impl Folder {
             Self::Damaged => ("damaged", ".mark"),
             Self::Latest => ("latest", ".mark"),
         }
+    }
+
+    /// The name in `CLUSTER/FOLDER/NAME.SUFFIX`, if a command could have written that file.
+    fn name_in(self, path: &str) -> Option<&str> {
+        let (_, suffix) = self.name_and_suffix();
+        let name = path.splitn(3, '/').nth(2)?.strip_suffix(suffix)?;
+        let is_number = |text: &str| text.parse::<i64>().is_ok();
+        let is_valid = match self {
+            Self::Backups => time_in(name).is_some(),
+            Self::Unfinished => is_run(run_of(name)) && name.split('.').skip(1).all(is_number),
+            Self::Erasures => name
+                .split_once('-')
+                .is_some_and(|(id, started)| is_number(id) && is_number(started)),
+            Self::Data => Object::run_in(name).is_some(),
+            Self::Damaged => Object::run_in(subject_of(name)).is_some(),
+            Self::Latest => time_in(subject_of(name)).is_some(),
+        };
+        is_valid.then_some(name)
     }
 }
 
@@ -119,9 +138,31 @@ impl Repository {
 
     /// The complete backups, oldest first. Every operation starts here, so this checks the key.
     pub async fn backups(&self) -> Result<Vec<TimestampMs>> {
-        let (folder, suffix) = Folder::Backups.name_and_suffix();
-        self.objects.check_key(&format!("{}/{folder}", self.cluster), suffix).await?;
-        Ok(self.list(Folder::Backups).await?.keys().filter_map(|name| time_in(name)).collect())
+        self.check_key().await?;
+        let latest = Box::pin(self.latest_mark()).await?.map(|(time, _)| time);
+
+        let mut backups = Vec::new();
+        for name in self.list(Folder::Backups).await?.into_keys() {
+            let Some(time) = time_in(&name) else { continue };
+            // A finished backup has a mark, which distinguishes its damaged manifest from a forgery.
+            if latest.is_some_and(|latest| time > latest)
+                && let Err(Error::DamagedManifest { why, .. }) = Box::pin(self.manifest(time)).await
+            {
+                self.report_ignored(Folder::Backups, &name, &why);
+            } else {
+                backups.push(time);
+            }
+        }
+        Ok(backups)
+    }
+
+    pub(crate) async fn check_key(&self) -> Result<()> {
+        fn is_manifest(path: &str) -> bool {
+            Folder::Backups.name_in(path).is_some()
+        }
+
+        let (folder, _) = Folder::Backups.name_and_suffix();
+        self.objects.check_key(&format!("{}/{folder}", self.cluster), is_manifest).await
     }
 
     /// The newest backup at or before `at`, or the newest of all.
@@ -230,16 +271,6 @@ impl Repository {
         Err(Error::DamagedManifest { url, why })
     }
 
-    /// Whether a mark exists, and was written with the key. Any writer can add a file of its name.
-    pub(crate) async fn has_mark(&self, folder: Folder, name: &str) -> Result<bool> {
-        match self.objects.get(&self.path(folder, name), 0).await {
-            Ok(_) => Ok(true),
-            Err(Error::NotAuthentic { .. }) => Ok(false),
-            Err(error) if error.is_not_found() || error.is_too_large() => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
     /// Encodes a document immediately, so that the caller need not hold a lock while it is written.
     pub(crate) fn save<T: Serialize>(
         &self,
@@ -266,18 +297,19 @@ impl Repository {
         }
     }
 
-    /// The files of a folder, by their names without folder and suffix.
+    /// The files of a folder, by their names without folder and suffix. Reports foreign names.
     pub(crate) async fn list(&self, folder: Folder) -> Result<BTreeMap<String, Entry>> {
-        let (name, suffix) = folder.name_and_suffix();
+        let (name, _) = folder.name_and_suffix();
         let prefix = format!("{}/{name}/", self.cluster);
         let mut listing = self.objects.list(&prefix);
         let mut files = BTreeMap::new();
 
         while let Some(mut entry) = listing.try_next().await? {
             let path = std::mem::take(&mut entry.name);
-            let name = path.strip_prefix(&prefix).and_then(|name| name.strip_suffix(suffix));
-            if let Some(name) = name {
+            if let Some(name) = folder.name_in(&path) {
                 files.insert(name.to_owned(), entry);
+            } else {
+                self.objects.report_ignored(&path, FOREIGN);
             }
         }
         Ok(files)
@@ -287,14 +319,22 @@ impl Repository {
     pub(crate) async fn progress_files(&self) -> Result<BTreeMap<String, Entry>> {
         let mut files = self.list(Folder::Unfinished).await?;
         let mut last_saves = BTreeMap::new();
-        for (name, entry) in files.iter_mut().rev() {
-            entry.modified = *last_saves.entry(run_of(name).to_owned()).or_insert(entry.modified);
+        for (name, entry) in &files {
+            let last_save = last_saves.entry(run_of(name).to_owned()).or_insert(entry.modified);
+            *last_save = entry.modified.max(*last_save);
+        }
+        for (name, entry) in &mut files {
+            entry.modified = last_saves[run_of(name)];
         }
         Ok(files)
     }
 
     pub(crate) async fn delete(&self, folder: Folder, name: &str) -> Result<()> {
         self.objects.delete(&self.path(folder, name)).await
+    }
+
+    pub(crate) fn report_ignored(&self, folder: Folder, name: &str, why: &str) {
+        self.objects.report_ignored(&self.path(folder, name), why);
     }
 
     pub(crate) fn path(&self, folder: Folder, name: &str) -> String {

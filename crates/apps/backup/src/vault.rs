@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt, future};
 use quipu_objects::{Entry, Objects};
 use quipu_types::TimestampMs;
 
-use crate::error::{Error, KeyMismatch, Result};
+use crate::error::{Error, FOREIGN, KeyMismatch, Result};
 pub(crate) use cipher::encrypted_bytes;
 use key::{ID_DIGITS, hex};
 pub use key::{InvalidKey, Key};
@@ -59,7 +59,7 @@ impl Vault {
         // If a response was lost, the repeated request has found the file of the first one.
         match self.objects.get(&stored_name, file.len() as u64).await.map_err(Error::from) {
             Ok(existing) if existing == file => Ok(()),
-            Err(error) if !error.is_too_large() => Err(error),
+            Err(error) if !error.is_too_large() && !error.is_not_found() => Err(error),
             Ok(_) | Err(_) => Err(Error::Exists { url: self.url(name) }),
         }
     }
@@ -94,16 +94,32 @@ impl Vault {
     pub(crate) fn list(&self, prefix: &str) -> BoxStream<'static, Result<Entry>> {
         let id = self.key_id();
         let listing = self.objects.list(prefix).map_err(Error::from);
-        listing.try_filter_map(move |entry| future::ok(own_entry(&entry, id.as_deref()))).boxed()
+        let objects = self.objects.clone();
+        let select = move |stored: Entry| {
+            let entry = own_entry(&stored, id.as_deref());
+            if entry.is_none() {
+                objects.report_ignored(&stored.name, FOREIGN);
+            }
+            future::ok::<_, Error>(entry)
+        };
+        listing.try_filter_map(select).boxed()
     }
 
-    /// Fails if the files below `prefix` that end in `suffix` need another key, or none.
-    pub(crate) async fn check_key(&self, prefix: &str, suffix: &str) -> Result<()> {
+    pub(crate) fn report_ignored(&self, name: &str, why: &str) {
+        self.objects.report_ignored(&self.stored_name(name), why);
+    }
+
+    /// Fails if the manifests below `prefix` need another key, or none.
+    pub(crate) async fn check_key(
+        &self,
+        prefix: &str,
+        is_manifest: fn(&str) -> bool,
+    ) -> Result<()> {
         let mut ids = BTreeSet::new();
         let mut listing = self.objects.list(prefix);
         while let Some(entry) = listing.try_next().await? {
             let (name, id) = split_key_id(&entry.name);
-            if name.ends_with(suffix) {
+            if is_manifest(name) {
                 ids.insert(id.map(str::to_owned));
             }
         }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures::{StreamExt, stream};
 use quipu_objects::Entry;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs, abridged};
@@ -76,7 +75,7 @@ pub struct Listed {
 /// The data objects that exist, and those that are marked as damaged.
 pub(crate) struct Inventory {
     pub(crate) data: BTreeMap<String, Entry>,
-    pub(crate) marks: BTreeMap<String, Entry>,
+    pub(crate) marks: BTreeMap<String, Vec<String>>,
 }
 
 impl Inventory {
@@ -119,16 +118,15 @@ impl Repository {
         let total_bytes = manifest.bytes();
         while let Some(((topic, id, object), outcome)) = reads.next().await {
             let name = object.name(id);
-            let mark = self.path(Folder::Damaged, &name);
+            let own_marks = marks.get(&name).map(Vec::as_slice).unwrap_or_default();
             let mark_result = match outcome {
-                Ok(()) if marks.contains_key(&name) => self.objects.delete(&mark).await,
-                Ok(()) => Ok(()),
+                Ok(()) => self.delete_damage_marks(own_marks).await,
                 Err(Error::DamagedObject { why, .. }) => {
                     damages.push(self.damage(topic, id, object, why));
-                    if marks.contains_key(&name) {
-                        Ok(())
+                    if own_marks.is_empty() {
+                        self.put_mark(Folder::Damaged, &name).await
                     } else {
-                        self.objects.put(&mark, Bytes::new()).await
+                        Ok(())
                     }
                 }
                 Err(error) => return Err(error),
@@ -171,17 +169,6 @@ impl Repository {
     pub(crate) async fn inventory(&self) -> Result<Inventory> {
         let marks = self.damage_marks().await?;
         Ok(Inventory { data: self.list(Folder::Data).await?, marks })
-    }
-
-    /// Omits forged marks, with which a prune would take the last good backup for a damaged one.
-    async fn damage_marks(&self) -> Result<BTreeMap<String, Entry>> {
-        let mut marks = BTreeMap::new();
-        for (name, entry) in self.list(Folder::Damaged).await? {
-            if self.has_mark(Folder::Damaged, &name).await? {
-                marks.insert(name, entry);
-            }
-        }
-        Ok(marks)
     }
 
     pub(crate) fn damage_in(&self, manifest: &Manifest, inventory: &Inventory) -> Vec<Damage> {

@@ -7,7 +7,7 @@ mod restore;
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use quipu_backup::{Damage, Error, Keep, Prune, Pruned, Repository, Summary, Vault};
+use quipu_backup::{Damage, Error, Keep, Key, Prune, Pruned, Repository, Summary, Vault};
 use quipu_insight::text::bytes;
 use quipu_objects::Objects;
 use quipu_runtime::Clock;
@@ -51,13 +51,17 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
     }))
 }
 
+fn vault(objects: Objects, key: Option<Key>) -> Vault {
+    Vault::new(objects.on_ignored(|text| output::note(&format!("warning: {text}"))), key)
+}
+
 pub(crate) async fn open(
     location: &str,
     cluster: Option<ClusterId>,
     key: &BackupKey,
 ) -> Result<Repository> {
     let key = key::read(key)?;
-    Ok(Repository::open(Vault::new(Objects::open(location).await?, key), cluster).await?)
+    Ok(Repository::open(vault(Objects::open(location).await?, key), cluster).await?)
 }
 
 /// Opens the backups of the clusters to which an erasure applies, and warns about the others.
@@ -67,7 +71,7 @@ pub(crate) async fn open_for_erasure(
     key: &BackupKey,
 ) -> Result<Vec<Repository>> {
     let key = key::read(key)?;
-    let objects = Vault::new(Objects::open(location).await?, key);
+    let objects = vault(Objects::open(location).await?, key);
     let all = Repository::all(&objects).await?;
     if all.is_empty() {
         return Err(Repository::no_backup(&objects).await.into());
@@ -122,7 +126,7 @@ async fn create(
 ) -> Result<()> {
     let key = key::read(key)?;
     let client = connect::client(global).await?;
-    let objects = Vault::new(Objects::open_or_create(location).await?, key);
+    let objects = vault(Objects::open_or_create(location).await?, key);
 
     let bar = Bar::bytes("copying");
     let mut stop = Box::pin(quipu_client::stop_signal());
@@ -188,7 +192,7 @@ async fn create(
 
 async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
     let key = key::read(&source.key)?;
-    let objects = Vault::new(Objects::open(&source.location).await?, key);
+    let objects = vault(Objects::open(&source.location).await?, key);
     let repositories = match source.cluster {
         Some(_) => vec![Repository::open(objects.clone(), source.cluster).await?],
         None => Repository::all(&objects).await?,

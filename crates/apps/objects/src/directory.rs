@@ -79,7 +79,11 @@ fn visit_folder(folder: &Path, before: TimestampMs) -> io::Result<()> {
 
 fn visit_entry(entry: &fs::DirEntry, before: TimestampMs) -> io::Result<()> {
     if entry.file_type()?.is_dir() {
-        return visit_folder(&entry.path(), before);
+        return match visit_folder(&entry.path(), before) {
+            // A folder such as `lost+found` has no files of this user.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            result => result,
+        };
     }
     if !entry.file_name().to_str().is_some_and(is_temporary) {
         return Ok(());
@@ -93,8 +97,10 @@ fn visit_entry(entry: &fs::DirEntry, before: TimestampMs) -> io::Result<()> {
 }
 
 /// `object_store` writes an object to `NAME#NUMBER`, and then renames it.
-fn is_temporary(name: &str) -> bool {
-    name.split_once('#').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
+pub(crate) fn is_temporary(name: &str) -> bool {
+    name.split_once('#').is_some_and(|(_, number)| {
+        !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit())
+    })
 }
 
 /// Treats a missing file as success, because another process may rename or delete a file at any

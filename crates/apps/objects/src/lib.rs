@@ -7,8 +7,10 @@
 
 mod directory;
 mod error;
+mod ignored;
 mod objects;
 mod s3;
+mod walk;
 
 pub use error::{Error, ErrorKind};
 pub use objects::{Entry, Objects};

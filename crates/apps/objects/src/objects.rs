@@ -1,16 +1,19 @@
 //! The operations on a location.
 
 use std::fmt;
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use quipu_types::TimestampMs;
 
+use crate::ignored::Ignored;
+use crate::walk::{self, Walk};
 use crate::{Error, ErrorKind, directory, s3};
 
 /// A directory, or a prefix in an S3 bucket. Names are relative to it, with `/` between their parts.
@@ -21,6 +24,7 @@ pub struct Objects {
     store: Arc<dyn ObjectStore>,
     location: Arc<str>,
     directory: Option<PathBuf>,
+    ignored: Option<Arc<Ignored>>,
 }
 
 /// An object in a listing.
@@ -48,7 +52,7 @@ impl Objects {
             Some(path) => (directory::open(location, &path)?, Some(path)),
             None => (s3::open(location).await?, None),
         };
-        Ok(Self { store, location: location.into(), directory })
+        Ok(Self { store, location: location.into(), directory, ignored: None })
     }
 
     /// Like [`Self::open`], but creates a missing directory. It never creates a bucket.
@@ -57,6 +61,19 @@ impl Objects {
             directory::create(&path).map_err(|cause| Error::of("create", location, &cause))?;
         }
         Self::open(location).await
+    }
+
+    /// Calls `warn` once for each file that a listing or a caller ignores.
+    #[must_use]
+    pub fn on_ignored(self, warn: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self { ignored: Some(Arc::new(Ignored::new(warn))), ..self }
+    }
+
+    /// Reports a file to the function of [`Self::on_ignored`].
+    pub fn report_ignored(&self, name: &str, why: &str) {
+        if let Some(ignored) = &self.ignored {
+            ignored.report(&self.url(name), why);
+        }
     }
 
     /// The location of an object, for messages.
@@ -85,6 +102,13 @@ impl Objects {
 
     /// Reads an object, unless it is larger than `bytes_max`.
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, Error> {
+        if let Some(file) = self.local_path(name)?
+            && blocking(move || Ok(walk::is_special(&file))).await.unwrap_or(false)
+        {
+            let why = "it is not a regular file; remove it";
+            return Err(Error::new(ErrorKind::NotFound, "read", &self.url(name), why));
+        }
+
         let read_error = |cause: object_store::Error| self.error("read", name, &cause);
         let object = self.store.get(&self.path(name)?).await.map_err(read_error)?;
         if object.meta.size > bytes_max {
@@ -112,19 +136,35 @@ impl Objects {
 
     /// All objects below the folder `prefix`, at any depth and in any order.
     pub fn list(&self, prefix: &str) -> BoxStream<'static, Result<Entry, Error>> {
-        let listing = match self.path(prefix) {
-            Ok(path) => self.store.list(Some(&path)),
-            Err(error) => return futures::stream::iter([Err(error)]).boxed(),
+        let path = match self.path(prefix) {
+            Ok(path) => path,
+            Err(error) => return stream::iter([Err(error)]).boxed(),
         };
         let url = self.url(prefix);
-        listing.map_ok(Entry::from).map_err(move |cause| Error::of("list", &url, &cause)).boxed()
+        let Some(root) = self.directory.clone() else {
+            let listing = self.store.list(Some(&path)).map_ok(Entry::from);
+            return listing.map_err(move |cause| Error::of("list", &url, &cause)).boxed();
+        };
+
+        let objects = self.clone();
+        stream::once(blocking(move || Walk::start(objects, root, &String::from(path))))
+            .map_ok(entries_of)
+            .try_flatten()
+            .map_err(move |cause| Error::of("list", &url, &cause))
+            .boxed()
     }
 
     /// The sorted names of the folders directly below `prefix`, without that prefix.
     pub async fn folders(&self, prefix: &str) -> Result<Vec<String>, Error> {
-        let listing = self.store.list_with_delimiter(Some(&self.path(prefix)?)).await;
-        let paths = listing.map_err(|cause| self.error("list", prefix, &cause))?.common_prefixes;
-        let mut names: Vec<_> = paths.iter().filter_map(Path::filename).map(String::from).collect();
+        let mut names: Vec<String> = if let Some(parent) = self.local_path(prefix)? {
+            let listing = blocking(move || walk::folders(&parent)).await;
+            listing.map_err(|cause| Error::of("list", &self.url(prefix), &cause))?
+        } else {
+            let listing = self.store.list_with_delimiter(Some(&self.path(prefix)?)).await;
+            let paths =
+                listing.map_err(|cause| self.error("list", prefix, &cause))?.common_prefixes;
+            paths.iter().filter_map(Path::filename).map(String::from).collect()
+        };
         names.sort();
         Ok(names)
     }
@@ -140,11 +180,9 @@ impl Objects {
     /// Deletes the temporary files below `prefix` that were last written before `before`. A process
     /// that is killed during a write to a directory leaves one, and listings do not show it.
     pub async fn delete_partial(&self, prefix: &str, before: TimestampMs) -> Result<(), Error> {
-        let Some(root) = &self.directory else { return Ok(()) };
-        let folder = root.join(String::from(self.path(prefix)?));
-        tokio::task::spawn_blocking(move || directory::delete_partial(&folder, before))
+        let Some(folder) = self.local_path(prefix)? else { return Ok(()) };
+        blocking(move || directory::delete_partial(&folder, before))
             .await
-            .unwrap_or_else(|join_error| Err(join_error.into()))
             .map_err(|cause| Error::of("delete temporary files in", &self.url(prefix), &cause))
     }
 
@@ -153,9 +191,28 @@ impl Objects {
         Path::parse(name).map_err(|cause| Error::invalid(&self.url(name), &cause.to_string()))
     }
 
+    /// `None` in S3.
+    fn local_path(&self, name: &str) -> Result<Option<PathBuf>, Error> {
+        let name = String::from(self.path(name)?);
+        Ok(self.directory.as_ref().map(|root| root.join(name)))
+    }
+
     fn error(&self, action: &str, name: &str, cause: &object_store::Error) -> Error {
         Error::of(action, &self.url(name), cause)
     }
+}
+
+fn entries_of(walk: Walk) -> BoxStream<'static, io::Result<Entry>> {
+    stream::try_unfold(walk, |walk: Walk| blocking(move || walk.next_page()))
+        .map_ok(|page: Vec<Entry>| stream::iter(page).map(Ok::<Entry, io::Error>))
+        .try_flatten()
+        .boxed()
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 impl fmt::Display for Objects {

@@ -1,5 +1,6 @@
 //! Create, verify and prune on a real directory, with a model in place of the cluster.
 
+mod foreign;
 mod keys;
 mod model;
 

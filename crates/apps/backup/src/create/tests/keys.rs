@@ -168,6 +168,14 @@ async fn forged_marks_have_no_effect() {
         bench.check().await;
         bench.prune(0).await.unwrap();
     }
+
+    // Only a real mark reveals damage that keeps the size.
+    let newest = bench.newest().await;
+    let (_, id, object) = newest.objects().next().unwrap();
+    let file = repository.url(Folder::Data, &object.name(id));
+    forge(&file, fs::metadata(&file).unwrap().len());
+    repository.verify_contents(&newest, &Silent).await.unwrap();
+    assert_eq!(repository.verify(&newest).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -175,7 +183,7 @@ async fn forged_manifests_neither_stop_nor_date_the_next_backup() {
     let bench = history().await;
     for bytes in [0, 2 << 30] {
         forge(&bench.repository.url(Folder::Backups, "9999-12-30T22-00-00.000Z"), bytes);
-        forge(&bench.repository.url(Folder::Unfinished, "forged"), bytes);
+        forge(&bench.repository.url(Folder::Unfinished, "0123456789abcdef"), bytes);
 
         let created = bench.create().await;
 
