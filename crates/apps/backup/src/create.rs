@@ -44,7 +44,7 @@ pub struct Created {
     pub repository: Repository,
     pub taken_at: TimestampMs,
     pub summary: Summary,
-    /// See [`Manifest::missing_partitions`].
+    /// See [`Manifest::missing_parts`].
     pub missing: Vec<String>,
     pub uploaded_objects: u64,
     pub uploaded_bytes: u64,
@@ -319,7 +319,7 @@ impl<'a> Run<'a> {
         let Uploaded { objects: uploaded_objects, bytes: uploaded_bytes, .. } = *uploaded.lock();
         let repository = (*repository).clone();
         let summary = Summary::from(&*manifest.lock());
-        let missing = manifest.lock().missing_partitions();
+        let missing = manifest.lock().missing_parts();
         Ok(Created {
             repository,
             taken_at,

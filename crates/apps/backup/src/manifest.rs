@@ -42,6 +42,9 @@ pub struct Manifest {
     pub erased: BTreeSet<ErasureId>,
     /// The transactions whose commit was decided, but had not reached all their partitions.
     pub committed_transactions: BTreeSet<TransactionKey>,
+    /// The shards with groups and transactions that had no leader at the backup point.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_coordinators: Vec<u32>,
     pub topics: Vec<Topic>,
 }
 
@@ -205,10 +208,12 @@ impl Manifest {
         Ok(())
     }
 
-    /// The partitions that had no leader, each as `TOPIC/INDEX`.
-    pub fn missing_partitions(&self) -> Vec<String> {
+    /// The coordinators and the partitions that had no leader, the latter as `TOPIC/INDEX`.
+    pub fn missing_parts(&self) -> Vec<String> {
         let missing = self.partitions().filter(|(_, _, partition)| partition.is_missing);
-        missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index)).collect()
+        let partitions = missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index));
+        let shards = self.missing_coordinators.iter();
+        shards.map(|id| format!("shard {id} (groups and transactions)")).chain(partitions).collect()
     }
 
     pub(crate) fn incomplete_topics(&self) -> BTreeSet<TopicId> {

@@ -9,12 +9,43 @@ use quipu_partition::{AbortedBatches, InvalidPage, PartitionCheckpoint};
 use quipu_types::erasure::Erasure;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::transaction::TransactionResult;
-use quipu_types::{Offset, PartitionId};
+use quipu_types::{Offset, PartitionId, abridged};
 
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Partition};
 use crate::reader::PartitionReader;
 use crate::repository::{Folder, Repository, backup_name};
+
+impl Manifest {
+    /// A warning about the open transactions whose coordinator is missing, if there are any. Call it
+    /// before [`Repository::end_transactions`], which aborts them.
+    pub fn transactions_in_doubt(&self) -> Option<String> {
+        if self.missing_coordinators.is_empty() {
+            return None;
+        }
+
+        let mut places = Vec::new();
+        for (topic, id, partition) in self.partitions() {
+            // `end_transactions` reports an invalid checkpoint.
+            let Ok(state) = PartitionCheckpoint::decode(&partition.checkpoint) else { continue };
+            for open in state.open_transactions() {
+                if let Some(offset) = open.first_offset
+                    && self.missing_coordinators.contains(&open.enlistment.coordinator.get())
+                {
+                    places.push(format!("{}/{}@{offset}", topic.name, id.index));
+                }
+            }
+        }
+        if places.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the transactions that start at {} count as aborted, because their coordinator had no \
+             leader; they may be committed in other partitions",
+            abridged(places)
+        ))
+    }
+}
 
 impl Repository {
     /// Commits the transactions whose commit was decided at the backup point, and aborts the
@@ -140,8 +171,8 @@ mod tests {
 
     const OPEN: u64 = 1_100;
 
-    /// A backup whose open transactions were ended. So many aborts fill a page in a new marker.
-    async fn ended_backup() -> (tempfile::TempDir, Repository, Manifest) {
+    /// A backup with so many open transactions that their aborts fill a page in a new marker.
+    async fn open_backup() -> (tempfile::TempDir, Repository, Manifest) {
         let key =
             |at: u64| TransactionKey { producer: ProducerId::new(at.cast_signed()), number: 7 };
         let mut state = PartitionCheckpoint::default();
@@ -175,18 +206,33 @@ mod tests {
         let sha256 = repository.objects.hash(&content).await;
         let objects = vec![Object { end, bytes, sha256, ..Object::default() }];
         let partition = Partition { end, checkpoint: state.encode(), objects, ..<_>::default() };
-        let mut manifest = Manifest {
+        let manifest = Manifest {
             committed_transactions: [key(3), key(1_050), TransactionKey { number: 6, ..key(4) }]
                 .into(),
             topics: vec![Topic { partitions: vec![partition], ..Topic::default() }],
             ..Manifest::default()
         };
 
-        repository.end_transactions(&mut manifest).unwrap();
         let (_, id, saved) = manifest.partitions().next().unwrap();
         let path = repository.path(Folder::Data, &saved.objects[0].name(id));
         repository.objects.put(&path, content).await.unwrap();
         (dir, repository, manifest)
+    }
+
+    async fn ended_backup() -> (tempfile::TempDir, Repository, Manifest) {
+        let (dir, repository, mut manifest) = open_backup().await;
+        repository.end_transactions(&mut manifest).unwrap();
+        (dir, repository, manifest)
+    }
+
+    #[tokio::test]
+    async fn a_missing_coordinator_leaves_only_its_own_transactions_in_doubt() {
+        let (_dir, _, mut manifest) = open_backup().await;
+        for (shard, is_in_doubt) in [(1, true), (2, false)] {
+            manifest.missing_coordinators = vec![shard];
+            assert_eq!(manifest.transactions_in_doubt().is_some(), is_in_doubt);
+            assert!(matches!(manifest.check_none_missing(), Err(Error::Incomplete { .. })));
+        }
     }
 
     #[tokio::test]

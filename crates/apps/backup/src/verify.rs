@@ -32,9 +32,9 @@ impl From<Damage> for Error {
 }
 
 impl Manifest {
-    /// Fails if a partition had no leader at the backup point.
+    /// Fails if a partition or a coordinator had no leader at the backup point.
     pub fn check_none_missing(&self) -> Result<()> {
-        let missing = self.missing_partitions();
+        let missing = self.missing_parts();
         if missing.is_empty() {
             return Ok(());
         }

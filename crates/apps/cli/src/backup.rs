@@ -183,9 +183,9 @@ async fn create(
         return Ok(());
     }
     let message = format!(
-        "backup {taken_at} lacks {}; see `quipu doctor` and back up again, or omit those topics \
+        "backup {taken_at} lacks {}; see `quipu doctor` and back up again, or omit leaderless topics \
          with --exclude",
-        counted(created.missing.len(), "partition")
+        quipu_types::abridged(&created.missing)
     );
     Err(Failure::with_code(INCOMPLETE, message))
 }
@@ -285,7 +285,7 @@ async fn verify(
             let mut document = document(&repository, manifest.taken_at, summary);
             document["read"] = thorough.into();
             document["damage"] = json!(damage);
-            document["missing"] = json!(manifest.missing_partitions());
+            document["missing"] = json!(manifest.missing_parts());
             output::json(&document)?;
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,

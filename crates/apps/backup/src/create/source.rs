@@ -110,6 +110,7 @@ impl ClusterView {
             valid_tokens: take(&mut point.valid_tokens),
             schemas,
             committed_transactions,
+            missing_coordinators: take(&mut point.missing_coordinators),
             topics,
             ..Manifest::default()
         };

@@ -52,7 +52,7 @@ impl Candidate {
             .map(|(topic, _, _)| topic.id)
             .collect();
 
-        let mut is_good = true;
+        let mut is_good = manifest.missing_coordinators.is_empty();
         let mut is_last_copy = false;
         for topic in manifest.topics.iter().filter(|topic| !topic.is_excluded) {
             if topic.lacks_partitions() || damaged.contains(&topic.id) {
@@ -113,7 +113,7 @@ mod tests {
     const HOUR_MS: i64 = DAY_MS / 24;
 
     /// The indexes of the expired backups, of which each has an hour and a letter per topic: whole,
-    /// missing, damaged or excluded.
+    /// missing, damaged, excluded, or whole but without a coordinator.
     fn expired(keep: Keep, backups: &[(i64, &str)]) -> Vec<i64> {
         let topic = |(id, state): (u8, char)| {
             let objects = if state == 'd' { vec![Object::default()] } else { Vec::new() };
@@ -130,6 +130,7 @@ mod tests {
                 taken_at: TimestampMs::new(index),
                 clock: Some(TimestampMs::new(hour * HOUR_MS)),
                 topics: (0..).zip(topics.chars()).map(topic).collect(),
+                missing_coordinators: if topics.contains('c') { vec![1] } else { Vec::new() },
                 ..Manifest::default()
             }));
 
@@ -163,6 +164,7 @@ mod tests {
     fn an_incomplete_or_damaged_backup_displaces_no_good_copy() {
         for (daily, topics, expected) in [
             (0, ["w", "w", "m", "m"], vec![0_i64, 2]),
+            (0, ["w", "w", "c", "c"], vec![0, 2]),
             (0, ["w", "m", "d", "w"], vec![0, 1, 2]),
             (2, ["w", "w", "d", "w"], vec![0]),
             (0, ["w", "mw", "md", "mm"], vec![2]),

@@ -129,6 +129,7 @@ impl Plan {
             return Err(RestoreError::Level { backup, cluster });
         }
 
+        let warnings = coordinator_warnings(&manifest);
         repository.end_transactions(&mut manifest)?;
         let losses = find_losses(&repository, &mut manifest, &request, observer).await?;
         let (erasures, lost_erasures) =
@@ -157,7 +158,7 @@ impl Plan {
             erasures,
             lost_erasures,
             losses,
-            warnings: Vec::new(),
+            warnings,
             steps,
             manifest,
             request,
@@ -480,6 +481,18 @@ impl PlannedTopic {
         }
         step
     }
+}
+
+fn coordinator_warnings(manifest: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::from_iter(manifest.transactions_in_doubt());
+    if !manifest.missing_coordinators.is_empty() {
+        warnings.push(format!(
+            "the groups of {} have no positions, so they start like new groups and can skip events; \
+             set the positions of those that `quipu group list` lacks before you start them",
+            quipu_types::named("shard", &manifest.missing_coordinators)
+        ));
+    }
+    warnings
 }
 
 /// Fails at the first loss, unless the request accepts losses.

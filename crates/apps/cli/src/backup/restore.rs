@@ -55,13 +55,17 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
 }
 
 fn check_complete(plan: &Plan, is_dry_run: bool) -> Result<()> {
-    if plan.losses.is_empty() && plan.lost_erasures.is_empty() {
-        return Ok(());
-    }
-    let outcome = if is_dry_run { "would finish" } else { "has finished" };
     let mut places =
         Vec::from_iter(plan.lost_erasures.iter().map(|url| format!("the erasure {url}")));
     places.extend(plan.losses.iter().map(place_of));
+    for shard in &plan.manifest.missing_coordinators {
+        places.push(format!("the groups and transactions of shard {shard}"));
+    }
+    if places.is_empty() {
+        return Ok(());
+    }
+
+    let outcome = if is_dry_run { "would finish" } else { "has finished" };
     let places = quipu_types::abridged(places);
     Err(Failure::with_code(INCOMPLETE, format!("the restore {outcome} without {places}")))
 }
@@ -308,6 +312,7 @@ fn document(plan: &Plan, dry_run: bool) -> Value {
         "bytes": plan.bytes(),
         "topics": Vec::from_iter(topics),
         "missing": plan.losses,
+        "missing_coordinators": plan.manifest.missing_coordinators,
         "warnings": plan.warnings,
         "offset_gap": plan.offset_gap,
         "resumed": plan.is_resumed,

@@ -34,7 +34,7 @@ pub(super) async fn export(
     let search = newest_backup_with(&repository, &args.topic, at);
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
-    let missing = manifest.missing_partitions();
+    let missing = manifest.missing_parts();
     anyhow::ensure!(
         missing.is_empty(),
         "backup {} lacks {}, which had no leader; choose another backup with --at",

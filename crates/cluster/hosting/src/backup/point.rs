@@ -59,6 +59,8 @@ pub struct Point {
     pub nodes: Vec<NodeId>,
     /// The shards without a leader, whose partitions the point lacks.
     pub missing_shards: Vec<ShardId>,
+    /// Those of them that store groups and transactions.
+    pub missing_coordinators: Vec<ShardId>,
 }
 
 /// The payload of [`calls::BACKUP_PREPARE`], [`calls::BACKUP_HOLD`] and [`calls::BACKUP_EXTEND`].
@@ -126,12 +128,6 @@ impl Hosting {
         for &shard in &shards {
             match local.leader_of(shard) {
                 Some(leader) => shards_by_leader.entry(leader).or_default().push(shard),
-                // Without its decisions, a restore could tear a transaction in any topic.
-                None if initial_image.coordinator_shards.contains(&shard) => {
-                    return Err(format!(
-                        "shard {shard} has no leader, and stores groups and transactions"
-                    ));
-                }
                 None => missing_shards.push(shard),
             }
         }
@@ -221,6 +217,9 @@ impl Hosting {
         let pauses = try_join_all(releases).await?.into_iter().filter_map(u64::decode);
         let pause = Duration::from_micros(pauses.max().unwrap_or_default());
 
+        let mut missing_coordinators = missing_shards.clone();
+        missing_coordinators.retain(|shard| image.coordinator_shards.contains(shard));
+
         let view = self.damages.views.renew(id, &local.clock).ok_or("too many backups run")?;
         let Image { cluster, level, .. } = **view.image.get_or_init(|| image);
         tracing::info!(point = id, ?pause, "took a backup point");
@@ -232,6 +231,7 @@ impl Hosting {
             pause,
             nodes: shards_by_leader.keys().copied().collect(),
             missing_shards,
+            missing_coordinators,
         })
     }
 

@@ -61,6 +61,8 @@ pub struct BackupPoint {
     pub committed: Vec<v1::BackupTransaction>,
     /// The shards without a leader. Their entries in `partitions` are empty.
     pub missing_shards: Vec<u32>,
+    /// Those of them whose groups and transactions `positions` and `committed` lack.
+    pub missing_coordinators: Vec<u32>,
     id: u64,
     nodes: Vec<u64>,
     shared: Arc<Shared>,
@@ -120,6 +122,7 @@ impl Admin {
             positions: Vec::new(),
             committed: Vec::new(),
             missing_shards: response.missing_shards,
+            missing_coordinators: response.missing_coordinators,
             id: response.point,
             nodes: response.nodes,
             shared: Arc::clone(&self.shared),
@@ -135,11 +138,18 @@ impl Admin {
 
 impl BackupPoint {
     fn check_leaders(&self, exclude: &[String]) -> Result<()> {
-        let names: Vec<_> = self
-            .topics
+        let mut included = Vec::from_iter(&self.topics);
+        included.retain(|topic| !exclude.iter().any(|pattern| glob::matches(pattern, &topic.name)));
+        if !included.is_empty()
+            && let Some(shard) = self.missing_coordinators.first()
+        {
+            let text = format!("shard {shard} has no leader, and stores groups and transactions");
+            return Err(Error::local(ErrorCode::BackupPointFailed, text));
+        }
+
+        let names: Vec<_> = included
             .iter()
             .filter(|topic| topic.shards.iter().any(|shard| self.missing_shards.contains(shard)))
-            .filter(|topic| !exclude.iter().any(|pattern| glob::matches(pattern, &topic.name)))
             .map(|topic| topic.name.as_str())
             .collect();
         if names.is_empty() {

@@ -35,6 +35,7 @@ async fn begin(call: Call, request: v1::BeginBackupRequest) -> Handled<v1::Begin
         taken_at_ms: point.taken_at.get(),
         pause_us: u64::try_from(point.pause.as_micros()).unwrap_or(u64::MAX),
         nodes: point.nodes.into_iter().map(NodeId::get).collect(),
+        missing_coordinators: point.missing_coordinators.into_iter().map(ShardId::get).collect(),
         missing_shards: point.missing_shards.into_iter().map(ShardId::get).collect(),
         error: None,
     })
