@@ -49,17 +49,17 @@ pub enum Error {
     #[error(
         "{url} is damaged: {why}; without it, this backup would bring back erased events; delete \
          what is left of the file and run `quipu backup create` in its cluster, which writes it \
-         again; or restore with --skip-damaged, and repeat that erasure"
+         again; or add --skip-damaged, and repeat that erasure"
     )]
     DamagedErasure { url: String, why: String },
     #[error(
         "{url} is damaged: {why}; replace it with an intact copy, choose a backup without it \
-         with --at, or get everything else with `quipu backup restore --skip-damaged`"
+         with --at, or get everything else with --skip-damaged"
     )]
     DamagedObject { url: String, why: String },
     #[error(
         "backup {backup} lacks {partitions}, which had no leader; choose a complete backup from \
-         `quipu backup list` with --at, or restore the rest with --skip-damaged"
+         `quipu backup list` with --at, or get the rest with --skip-damaged"
     )]
     Incomplete { backup: String, partitions: String },
     #[error(

@@ -146,6 +146,9 @@ pub struct Object {
     pub newest: TimestampMs,
     /// The leader epoch and the checksum of the last batch, by which a later run recognises the log.
     pub last_batch: (LeaderEpoch, u32),
+    /// Whether any batch belongs to a transaction.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_transactions: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

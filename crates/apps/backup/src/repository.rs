@@ -195,7 +195,7 @@ impl Repository {
     }
 
     /// Like [`Self::later_erasures`]. Also returns the URLs of the files that it has skipped.
-    pub(crate) async fn read_erasures(
+    pub async fn read_erasures(
         &self,
         manifest: &Manifest,
         skips_damaged: bool,

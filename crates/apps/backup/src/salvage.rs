@@ -8,7 +8,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, PartitionId, PartitionIndex};
 use serde::Serialize;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, Partition, Topic};
 use crate::reader::template_batch;
 use crate::repository::Repository;
@@ -24,15 +24,29 @@ pub struct Loss {
     /// `None` for a whole partition whose offsets are unknown.
     pub offsets: Option<Range<Offset>>,
     pub cause: String,
+    #[serde(skip)]
+    pub(crate) may_split_transactions: bool,
 }
 
 impl Repository {
+    /// Reads all objects, and changes the manifest so that readers skip the damaged ones.
+    /// [`Self::end_transactions`] must have run on it.
+    pub async fn skip_damaged(
+        &self,
+        manifest: &mut Manifest,
+        observer: &dyn Observer,
+    ) -> Result<Vec<Loss>> {
+        let damages = self.verify_contents(manifest, observer).await?;
+        self.salvage(manifest, &damages).await
+    }
+
     /// Skips the damaged objects. [`Self::end_transactions`] must have run on the manifest.
     pub(crate) async fn salvage(
         &self,
         manifest: &mut Manifest,
         damages: &[Damage],
     ) -> Result<Vec<Loss>> {
+        let has_transactions = manifest.objects().any(|(_, _, object)| object.has_transactions);
         let mut losses = Vec::new();
         for topic in &mut manifest.topics {
             for (id, partition) in topic.ids().zip(&mut topic.partitions) {
@@ -42,6 +56,7 @@ impl Repository {
                         partition: id.index,
                         offsets: None,
                         cause: "it had no leader during the backup".to_owned(),
+                        may_split_transactions: has_transactions,
                     });
                 }
 
@@ -66,7 +81,7 @@ impl Repository {
         let mut losses = Vec::new();
         if let Some(damage) = self.find_lost_page(id, partition, damages).await? {
             // No reader could tell committed from aborted records below the page.
-            let mut loss = Loss::up_to(damage, partition.log_start);
+            let mut loss = Loss::up_to(damage, partition.log_start, partition);
             loss.cause.push_str("; it also listed the aborted transactions before it");
             losses.push(loss);
             trim(partition, damage.end);
@@ -75,7 +90,7 @@ impl Repository {
         let log_start = partition.log_start;
         for damage in damages.iter().filter(|it| it.end > log_start) {
             partition.skipped.insert(damage.start);
-            losses.push(Loss::up_to(damage, damage.start.max(log_start)));
+            losses.push(Loss::up_to(damage, damage.start.max(log_start), partition));
         }
         Ok(losses)
     }
@@ -104,12 +119,15 @@ impl Repository {
 }
 
 impl Loss {
-    fn up_to(damage: &Damage, start: Offset) -> Self {
+    fn up_to(damage: &Damage, start: Offset, partition: &Partition) -> Self {
+        let mut lost =
+            partition.objects.iter().filter(|it| it.end > start && it.start < damage.end);
         Self {
             topic: damage.topic.clone(),
             partition: damage.partition,
             offsets: Some(start..damage.end),
             cause: format!("{} is damaged: {}", damage.url, damage.problem),
+            may_split_transactions: lost.any(|object| object.has_transactions),
         }
     }
 }

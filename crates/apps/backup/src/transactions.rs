@@ -204,7 +204,8 @@ mod tests {
         let repository =
             Repository { objects: Vault::new(objects, None), cluster: ClusterId::default() };
         let sha256 = repository.objects.hash(&content).await;
-        let objects = vec![Object { end, bytes, sha256, ..Object::default() }];
+        let objects =
+            vec![Object { end, bytes, sha256, has_transactions: true, ..Object::default() }];
         let partition = Partition { end, checkpoint: state.encode(), objects, ..<_>::default() };
         let manifest = Manifest {
             committed_transactions: [key(3), key(1_050), TransactionKey { number: 6, ..key(4) }]
@@ -251,6 +252,7 @@ mod tests {
 
             let damages = repository.verify(&manifest).await.unwrap();
             let losses = repository.salvage(&mut manifest, &damages).await.unwrap();
+            assert!(losses[0].may_split_transactions);
             let offsets = Vec::from_iter(
                 losses
                     .into_iter()

@@ -20,6 +20,7 @@ use crate::exit::{Failure, INCOMPLETE, NOT_FOUND};
 use crate::output::{self, counted};
 use crate::start_point::{self, time};
 pub(crate) use bar::Bar;
+pub(crate) use restore::note_losses;
 
 /// Runs `quipu backup`.
 pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {

@@ -14,7 +14,7 @@ use quipu_insight::decode::SchemaKey;
 use quipu_types::schema::SchemaGuid;
 
 use crate::args::{Format, Global, TopicExportArgs};
-use crate::exit::{CONFLICT, Failure};
+use crate::exit::{CONFLICT, Failure, INCOMPLETE};
 use crate::{connect, output, start_point};
 use file::Schema;
 use writer::{Counts, Writer};
@@ -30,7 +30,7 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
         Some(location) => backup::export(location, args, from, until, out).await,
     };
     let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
-    let Counts { records, undecodable } = if let Some(path) = path {
+    let Counts { records, undecodable, losses } = if let Some(path) = path {
         connect::block_on(to_file(path, write))?
     } else {
         // An export keeps every byte, including those that control a terminal.
@@ -49,6 +49,11 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
         }
     }
     ensure!(undecodable == 0, "the export lacks {undecodable} batch(es) that cannot be decoded");
+    let why = format!(
+        "the export has finished without {} of the backup",
+        output::counted(losses, "part")
+    );
+    ensure!(losses == 0, Failure::with_code(INCOMPLETE, why));
     Ok(())
 }
 

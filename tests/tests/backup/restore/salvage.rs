@@ -50,6 +50,7 @@ async fn a_restore_that_met_damage_continues_without_exactly_those_offsets() -> 
     let salvage = "backup restore b --yes --skip-damaged -o json";
     let ended = expect(&operator, salvage, 7, "continuing").await?;
     assert_eq!(ended.json()?["missing"].as_array().map(Vec::len), Some(3));
+    ensure!(!ended.stderr.contains("transaction"), "{ended:?}");
     let client = target.client().await?;
     for topic in ["jobs", "people", "cases"] {
         ensure!(
@@ -59,6 +60,11 @@ async fn a_restore_that_met_damage_continues_without_exactly_those_offsets() -> 
         ensure!(ended.stderr.contains(&format!("warning: in {topic}, ")), "{ended:?}");
         assert_eq!(offsets(&client, topic).await?, [0, 2]);
     }
+
+    expect(&operator, "export jobs --backup b", 1, "--skip-damaged").await?;
+    let export = "export jobs --backup b --skip-damaged";
+    let ended = expect(&operator, export, 7, "missing: offsets 1 to 1 of jobs/0").await?;
+    ensure!(ended.stdout.contains(r#"{"end":{"records":2}}"#), "{ended:?}");
 
     let queues = client.queues();
     let mut receiver = queues.receiver([("jobs", "q")]);

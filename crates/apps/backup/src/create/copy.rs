@@ -231,6 +231,7 @@ impl Hole<'_> {
             object.bytes = content.len() as u64;
             object.oldest = object.oldest.min(time);
             object.newest = object.newest.max(time);
+            object.has_transactions |= header.is_transactional();
             object.last_batch = (header.leader_epoch, last_header(&batch).crc);
         }
         Ok(object.map(|object| (object, content.into())))

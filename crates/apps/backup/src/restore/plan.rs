@@ -287,11 +287,10 @@ impl Plan {
     }
 
     fn warn_about_losses(&mut self) {
-        if self.losses.is_empty() {
-            return;
+        if self.losses.iter().any(|loss| loss.may_split_transactions) {
+            let warning = "a committed transaction with missing events keeps its other events";
+            self.warnings.push(warning.to_owned());
         }
-        self.warnings
-            .push("a committed transaction with missing events keeps its other events".to_owned());
         for PlannedTopic { saved, name, .. } in &self.topics {
             if self.losses.iter().any(|loss| loss.topic == saved.name) {
                 self.warnings.extend(
@@ -503,8 +502,7 @@ async fn find_losses(
     observer: &dyn Observer,
 ) -> Result<Vec<Loss>> {
     if request.skips_damaged {
-        let damages = repository.verify_contents(manifest, observer).await?;
-        return repository.salvage(manifest, &damages).await;
+        return repository.skip_damaged(manifest, observer).await;
     }
 
     manifest.check_none_missing()?;

@@ -32,6 +32,10 @@ pub struct TopicExportArgs {
     /// The cluster whose backups to read, if the location has several.
     #[arg(long, requires = "backup", value_name = "ID")]
     pub cluster: Option<ClusterId>,
+    /// Export what is intact of a damaged or incomplete backup. Lists what is missing, and then exits
+    /// with code 7.
+    #[arg(long, requires = "backup")]
+    pub skip_damaged: bool,
     #[command(flatten)]
     pub key: BackupKey,
 }

@@ -70,6 +70,12 @@ fn check_complete(plan: &Plan, is_dry_run: bool) -> Result<()> {
     Err(Failure::with_code(INCOMPLETE, format!("the restore {outcome} without {places}")))
 }
 
+pub(crate) fn note_losses(losses: &[Loss]) {
+    for loss in losses {
+        output::note(&format!("missing: {}, because {}", place_of(loss), loss.cause));
+    }
+}
+
 fn place_of(Loss { topic, partition, offsets, .. }: &Loss) -> String {
     match offsets {
         Some(range) => {
@@ -211,9 +217,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         output::note(&format!("with an offset gap of {gap} after each partition"));
     }
 
-    for loss in &plan.losses {
-        output::note(&format!("missing: {}, because {}", place_of(loss), loss.cause));
-    }
+    note_losses(&plan.losses);
     for warning in &plan.warnings {
         output::note(&format!("warning: {warning}"));
     }
@@ -279,13 +283,21 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");
     }
-    output::note(match plan.request.scope {
-        Scope::Cluster => {
-            "repeat the erasures since the newest backup, and the changes of access since this one"
-        }
-        Scope::Topic { .. } => "repeat the erasures since the newest backup",
-    });
+    output::note(&what_to_repeat(plan));
     Ok(())
+}
+
+fn what_to_repeat(plan: &Plan) -> String {
+    let mut text = "repeat the erasures since the newest backup".to_owned();
+    if !plan.erasures.is_empty() {
+        let ids = BTreeSet::from_iter(plan.erasures.iter().map(|it| it.id));
+        let applied = quipu_types::named("erasure", ids.into_iter().rev());
+        text.push_str(&format!(" (except {applied}, which this restore has applied)"));
+    }
+    if plan.request.scope == Scope::Cluster {
+        text.push_str(", and the changes of access since this one");
+    }
+    text
 }
 
 fn document(plan: &Plan, dry_run: bool) -> Value {

@@ -34,17 +34,13 @@ pub(super) async fn export(
     let search = newest_backup_with(&repository, &args.topic, at);
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
-    let missing = manifest.missing_parts();
-    anyhow::ensure!(
-        missing.is_empty(),
-        "backup {} lacks {}, which had no leader; choose another backup with --at",
-        time(manifest.taken_at),
-        quipu_types::abridged(missing)
-    );
-    repository.end_transactions(&mut manifest)?;
 
     output::note(&format!("reading the backup of {}", time(manifest.taken_at)));
-    let erasures = repository.later_erasures(&manifest).await?;
+    let losses = prepare(&repository, &mut manifest, args).await?;
+    let (erasures, lost_erasures) = repository.read_erasures(&manifest, args.skip_damaged).await?;
+    for url in &lost_erasures {
+        output::note(&format!("missing: the erasure {url}, so the export can have erased events"));
+    }
     let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
 
     let name = Arc::<str>::from(topic.name.as_str());
@@ -93,7 +89,32 @@ pub(super) async fn export(
             }
         }
     }
-    writer.finish()
+    Ok(Counts { losses: losses + lost_erasures.len(), ..writer.finish()? })
+}
+
+/// Ends the open transactions, and skips damage if that is allowed. Returns the number of losses.
+async fn prepare(
+    repository: &Repository,
+    manifest: &mut Manifest,
+    args: &TopicExportArgs,
+) -> anyhow::Result<usize> {
+    let in_doubt = manifest.transactions_in_doubt();
+    match &in_doubt {
+        Some(warning) => output::note(&format!("warning: {warning}")),
+        // An export has no positions, so it needs nothing else of a coordinator.
+        None => manifest.missing_coordinators.clear(),
+    }
+    repository.end_transactions(manifest)?;
+    if !args.skip_damaged {
+        manifest.check_none_missing()?;
+        return Ok(0);
+    }
+
+    let bar = Bar::bytes("verifying");
+    let losses = bar.during(Box::pin(repository.skip_damaged(manifest, &bar))).await?;
+    drop(bar);
+    backup::note_losses(&losses);
+    Ok(losses.len() + usize::from(in_doubt.is_some()))
 }
 
 async fn newest_backup_with(

@@ -28,6 +28,8 @@ pub(super) struct Writer<'a> {
 pub(super) struct Counts {
     pub(super) records: u64,
     pub(super) undecodable: u64,
+    /// The parts of a backup that `--skip-damaged` has skipped.
+    pub(super) losses: usize,
 }
 
 impl<'a> Writer<'a> {
