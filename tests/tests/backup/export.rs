@@ -145,7 +145,7 @@ async fn an_import_that_fails_continues_after_its_line_is_corrected() -> Result<
     fs::write(&path, text)?;
     let ended = bench.run("import checked -f ~/numbers.jsonl").await?;
     let advice = ended.stderr.lines().last().context("no error")?;
-    assert_eq!(advice, "to continue, add --continue; up to 2 records will then be stored twice");
+    assert_eq!(advice, "to continue, add --continue");
     ensure!(ended.stderr.contains("line 3"), "{ended:?}");
 
     fs::write(&path, text.replace("0102", "0108"))?;
@@ -153,9 +153,32 @@ async fn an_import_that_fails_continues_after_its_line_is_corrected() -> Result<
     ensure!(ended.code == Some(6) && ended.stderr.contains("have changed"), "{ended:?}");
 
     fs::write(&path, text.replace("ff", "000000000104"))?;
-    bench.run("import checked -f ~/numbers.jsonl --continue").await?.good()?;
+    let ended = bench.run("import checked -f ~/numbers.jsonl --continue").await?.good()?;
+    ensure!(ended.stderr.contains("up to 1 record will be stored twice"), "{ended:?}");
     let stored = bench.records("checked").await?.into_iter().filter_map(|it| it.value);
     assert_eq!(Vec::from_iter(stored.map(|value| value[5])), [2, 6, 4, 6]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_continued_import_skips_the_stored_records_but_not_an_equal_one() -> Result<()> {
+    let bench = Bench::start().await?;
+    let topic = NewTopic::new("checked").partitions(2).set("schema-subject", "int");
+    bench.client.admin().create_topic(topic.set("schema-validation", "full")).await?;
+    let text = r#"{"export":{"version":1,"topic":"fees","partitions":2}}
+        {"partition":0,"value":{"hex":"000000000102"}}
+        {"partition":0,"value":{"hex":"ff"}}
+        {"partition":1,"value":{"hex":"000000000106"}}
+        {"end":{"records":3}}"#;
+    let path = bench.operator.home().join("numbers.jsonl");
+    fs::write(&path, text)?;
+    bench.run("import checked -f ~/numbers.jsonl").await?;
+
+    fs::write(&path, text.replace("ff", "000000000102"))?;
+    bench.run("import checked -f ~/numbers.jsonl --continue").await?.good()?;
+
+    let stored = bench.records("checked").await?.into_iter().filter_map(|it| it.value);
+    assert_eq!(Vec::from_iter(stored.map(|value| value[5])), [2, 2, 6]);
     Ok(())
 }
 
@@ -183,7 +206,7 @@ async fn a_key_that_moved_between_partitions_is_imported_in_order_or_not_at_all(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: 20 s"]
-async fn a_killed_import_continues_without_a_loss_and_reports_what_it_repeats() -> Result<()> {
+async fn a_killed_import_continues_without_a_loss_or_a_repeat() -> Result<()> {
     const RECORDS: usize = 200_000;
     let bench = Bench::start().await?;
     bench.client.admin().create_topic(NewTopic::new("many").partitions(1)).await?;
@@ -203,19 +226,14 @@ async fn a_killed_import_continues_without_a_loss_and_reports_what_it_repeats() 
     import.kill().await?;
 
     let refused = bench.run("import many -f ~/many.jsonl").await?;
-    ensure!(refused.code == Some(6) && refused.stderr.contains("stored twice"), "{refused:?}");
+    ensure!(refused.code == Some(6) && refused.stderr.contains("--continue"), "{refused:?}");
     let command = "import many -f ~/many.jsonl --continue -o json";
     let report = bench.run(command).await?.good()?.json()?;
-    assert_eq!(report["repeated_max"], 10_000);
+    assert_eq!(report["repeated_max"], 0);
     let finished = bench.run(command).await?;
     ensure!(finished.stderr.contains("nothing to continue"), "{finished:?}");
 
-    let continued = usize::try_from(report["records"].as_u64().context("no count")?)?;
-    let skipped = RECORDS - continued;
     let stored = Vec::from_iter(bench.records("many").await?.into_iter().filter_map(|it| it.value));
-    let (before, after) = stored.split_at(stored.len() - continued);
-    ensure!((skipped..=skipped + 10_000).contains(&before.len()), "{} {report}", before.len());
-    ensure!(before.iter().eq(&values[..before.len()]), "the first run stored a prefix");
-    ensure!(after.iter().eq(&values[skipped..]), "the second run stored the rest");
+    ensure!(stored.iter().eq(&values), "{} records, {report}", stored.len());
     Ok(())
 }

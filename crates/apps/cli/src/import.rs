@@ -2,6 +2,7 @@
 
 mod order;
 mod progress;
+mod tail;
 mod target;
 
 use std::collections::VecDeque;
@@ -12,7 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quipu_client::{Client, Delivery, Effect, Producer, partition_for_key, stop_signal};
+use quipu_client::{
+    Client, Delivery, Effect, NewRecord, Producer, Start, partition_for_key, stop_signal,
+};
 use quipu_insight::document::Draft;
 use quipu_types::limits::TOPIC_PARTITIONS_MAX;
 
@@ -21,10 +24,11 @@ use crate::exit::{self, Failure};
 use crate::export::file::{Item, Reader};
 use crate::{connect, output};
 use order::{Entry, Merge, Order, hash};
-use progress::{Progress, ProgressFile};
+use progress::{ADVICE, Progress, ProgressFile};
+use tail::Tail;
 use target::Target;
 
-/// How many records are sent between two saves of the progress, and so may be stored twice.
+/// How many records are sent between two saves of the progress.
 const ROUND_RECORDS: u64 = 10_000;
 /// How many keys are in memory while their order is checked. They take about 100 MB.
 const KEYS_MAX: usize = 2_000_000;
@@ -42,26 +46,29 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
     let rejected = || format!("nothing was imported from {path}");
     let partitions = Reader::new(BufReader::new(&file)).with_context(rejected)?.partitions;
 
-    let (records, earlier) = connect::block_on(Box::pin(async {
+    let (records, repeated_max) = connect::block_on(Box::pin(async {
         let client = connect::client(global).await?;
         let target = Target::find(&client, args, partitions).await?;
-        let progress_file = ProgressFile::open(args, &target)?;
+        let mut progress_file = ProgressFile::open(args, &target)?;
         let earlier = progress_file.saved;
 
         let mut order = Order::new(progress_file.scratch().context("create the index")?);
         check(&client, args, &target, &file, &mut order).await.with_context(rejected)?;
         let mut merge = order.merge()?;
         progress_file.skip_stored(&mut merge)?;
-        if earlier.repeated_max() > 0 {
-            let records = output::counted(earlier.repeated_max(), "record");
-            output::note(&format!("note: up to {records} will be stored twice"));
-        }
+        let search = find_tail(&client, &target, &file, merge.clone(), &progress_file);
+        let tail = Box::pin(search).await?;
 
         if !args.dry_run {
+            if earlier.sent == 0 {
+                let ends = client.reader(target.name.as_str()).from(Start::Latest).find_starts();
+                progress_file.tail_starts = Box::pin(ends).await.with_context(rejected)?;
+            }
             let import = Import {
                 file: &file,
                 records: order.records,
                 merge,
+                tail: &tail,
                 producer: client.producer().build()?,
                 target,
                 pending: VecDeque::new(),
@@ -70,7 +77,7 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
             };
             import.run().await?;
         }
-        Ok((order.records - earlier.stored, earlier))
+        Ok((order.records - earlier.stored - tail.found.len() as u64, tail.repeated_max))
     }))?;
 
     let summary = format!("{} into {}", output::counted(records, "record"), args.topic);
@@ -78,7 +85,7 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
         Format::Json => output::json(&serde_json::json!({
             "topic": args.topic,
             "records": records,
-            "repeated_max": earlier.repeated_max(),
+            "repeated_max": repeated_max,
             "dry_run": args.dry_run,
         })),
         Format::Raw => output::line(&records.to_string()),
@@ -156,15 +163,47 @@ fn entry_of<R>(draft: &Draft, reader: &Reader<R>, target: &Target) -> Entry {
     }
 }
 
+fn read_record(file: &File, entry: Entry, target: &Target) -> anyhow::Result<NewRecord> {
+    let mut text = vec![0_u8; usize::try_from(entry.bytes)?];
+    file.read_exact_at(&mut text, entry.start)?;
+    ensure!(hash(&text) == entry.line_hash, "the file has changed since it was checked");
+    Ok(target.place(Draft::parse(text.trim_ascii_end())?))
+}
+
+/// Searches the topic for the records that an earlier run had in flight, with which `merge` starts.
+async fn find_tail(
+    client: &Client,
+    target: &Target,
+    file: &File,
+    mut merge: Merge<'_>,
+    progress_file: &ProgressFile,
+) -> anyhow::Result<Tail> {
+    let mut tail = Tail::default();
+    for _ in progress_file.saved.stored..progress_file.saved.sent {
+        let Some(entry) = merge.pop()? else { break };
+        tail.push(entry.line, &read_record(file, entry, target)?, target);
+    }
+
+    let starts = &progress_file.tail_starts;
+    tail.search(client, target, starts).await.context("check which records are stored")?;
+    if tail.repeated_max > 0 {
+        let records = output::counted(tail.repeated_max, "record");
+        output::note(&format!("note: up to {records} will be stored twice"));
+    }
+    Ok(tail)
+}
+
 struct Import<'a> {
     file: &'a File,
     /// The number of records in the file.
     records: u64,
     merge: Merge<'a>,
+    tail: &'a Tail,
     producer: Producer,
     target: Target,
-    /// The records in flight, which directly follow the stored ones.
-    pending: VecDeque<(Entry, Delivery)>,
+    /// The records in flight, which directly follow the stored ones. Those that were found in
+    /// `tail` have no delivery.
+    pending: VecDeque<(Entry, Option<Delivery>)>,
     /// Its `sent` covers only earlier runs, until [`Self::close`].
     progress: Progress,
     progress_file: ProgressFile,
@@ -183,16 +222,15 @@ impl Import<'_> {
         };
 
         self.close().await;
-        // The progress that was saved before is still true, and only repeats more.
+        // The progress that was saved before is still true.
         if let Err(unsaved) = self.progress_file.save(self.progress) {
             output::note(&format!("note: {unsaved:#}"));
         }
 
-        let saved = self.progress_file.saved;
-        if saved.sent == 0 {
+        if self.progress_file.saved.sent == 0 {
             return Err(error.context("nothing was imported"));
         }
-        Err(Failure::with_code(exit::code_of(&error), format!("{error:#}\n{}", saved.advice())))
+        Err(Failure::with_code(exit::code_of(&error), format!("{error:#}\n{ADVICE}")))
     }
 
     /// Cancel-safe: a record is in `pending` as soon as the producer has it.
@@ -216,12 +254,11 @@ impl Import<'_> {
     }
 
     async fn enqueue(&mut self, entry: Entry) -> anyhow::Result<()> {
-        let mut text = vec![0_u8; usize::try_from(entry.bytes)?];
-        self.file.read_exact_at(&mut text, entry.start)?;
-        ensure!(hash(&text) == entry.line_hash, "the file has changed since it was checked");
-
-        let record = self.target.place(Draft::parse(text.trim_ascii_end())?);
-        let delivery = self.producer.enqueue(record).await?;
+        let delivery = if self.tail.found.contains_key(&entry.line) {
+            None
+        } else {
+            Some(self.producer.enqueue(read_record(self.file, entry, &self.target)?).await?)
+        };
         self.pending.push_back((entry, delivery));
         Ok(())
     }
@@ -229,7 +266,13 @@ impl Import<'_> {
     /// A record that has failed stays in `pending`.
     async fn wait_for_deliveries(&mut self) -> anyhow::Result<()> {
         while let Some((entry, delivery)) = self.pending.front().cloned() {
-            delivery.await.with_context(|| format!("line {}", entry.line))?;
+            if let Some(delivery) = delivery {
+                let receipt = delivery.await.with_context(|| format!("line {}", entry.line))?;
+                self.progress_file.advance_tail(receipt.partition, receipt.offset);
+            } else {
+                let (partition, offset) = self.tail.found[&entry.line];
+                self.progress_file.advance_tail(partition, Some(offset));
+            }
             self.progress.count_stored(entry);
             self.pending.pop_front();
         }
@@ -244,6 +287,7 @@ impl Import<'_> {
 
         let mut sent = self.progress.stored;
         for (end, (_, delivery)) in (self.progress.stored + 1..).zip(self.pending.drain(..)) {
+            let Some(delivery) = delivery else { continue };
             let is_rejected = delivery.await.is_err_and(|it| it.effect() == Effect::None);
             if !is_rejected {
                 sent = end;

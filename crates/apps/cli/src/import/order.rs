@@ -124,6 +124,7 @@ impl Order {
 }
 
 /// The entries that have not been taken yet.
+#[derive(Clone)]
 pub(super) struct Merge<'a> {
     order: &'a Order,
     heads: BinaryHeap<Reverse<Slot>>,
@@ -139,7 +140,7 @@ impl Merge<'_> {
     }
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
     entry: Entry,
     /// The position of the list's next slot.

@@ -1,5 +1,6 @@
 //! The file from which an import continues, however it has stopped.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -14,8 +15,10 @@ use crate::args::ImportArgs;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND};
 use crate::output;
 
-/// The file is overwritten in place, which keeps its lock. It fits a sector, so no write is torn.
-const FILE_BYTES: usize = 256;
+/// The file is overwritten in place, which keeps its lock. Its header fits a sector, so no write of
+/// it is torn. A line with [`ProgressFile::tail_starts`] follows.
+const HEADER_BYTES: usize = 256;
+pub(super) const ADVICE: &str = "to continue, add --continue";
 
 /// Counts records in the order in which they are published.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -27,27 +30,14 @@ pub(super) struct Progress {
     /// Covers only the stored records, so that a rejected line can be corrected.
     stored_hash: u64,
     partitions: u32,
+    /// Detects a torn write of the line after the header.
+    tail_hash: u64,
 }
 
 impl Progress {
     pub(super) fn count_stored(&mut self, entry: Entry) {
         self.stored += 1;
         self.stored_hash = hash((self.stored_hash, entry.line_hash));
-    }
-
-    /// How many records a continued import may store a second time.
-    pub(super) fn repeated_max(&self) -> u64 {
-        self.sent.saturating_sub(self.stored)
-    }
-
-    pub(super) fn advice(&self) -> String {
-        match self.repeated_max() {
-            0 => "to continue, add --continue".to_owned(),
-            count => format!(
-                "to continue, add --continue; up to {} will then be stored twice",
-                output::counted(count, "record")
-            ),
-        }
     }
 }
 
@@ -57,6 +47,9 @@ pub(super) struct ProgressFile {
     file: File,
     path: PathBuf,
     pub(super) saved: Progress,
+    /// For each partition, an offset that separates the records that count as stored from the later
+    /// ones. A partition is absent while that is unknown.
+    pub(super) tail_starts: BTreeMap<u32, u64>,
 }
 
 impl ProgressFile {
@@ -69,14 +62,16 @@ impl ProgressFile {
             .with_context(|| format!("lock {name} (is this import already running?)"))?;
 
         let text = fs::read(&path).with_context(|| format!("read {name}"))?;
+        let (header, rest) = text.split_at(text.len().min(HEADER_BYTES));
         let saved: Progress = if text.is_empty() {
             Progress { partitions: target.partitions, ..Progress::default() }
         } else {
-            quipu_json::from_slice(&text).with_context(|| {
+            quipu_json::from_slice(header).with_context(|| {
                 format!("{name} is damaged (remove it to import everything again)")
             })?
         };
-        let opened = Self { file, path, saved };
+        let tail_starts = parse_starts(rest, saved.tail_hash).unwrap_or_default();
+        let opened = Self { file, path, saved, tail_starts };
 
         if args.continues {
             let why = format!(
@@ -86,7 +81,7 @@ impl ProgressFile {
             ensure!(saved.sent > 0, Failure::with_code(NOT_FOUND, why));
         } else if saved.sent > 0 {
             let conflict = opened.conflict("an earlier import of this file has not finished");
-            return Err(Failure::with_code(CONFLICT, format!("{conflict}\n{}", saved.advice())));
+            return Err(Failure::with_code(CONFLICT, format!("{conflict}\n{ADVICE}")));
         }
 
         let why = "the topic has gained partitions since the import began, so keys would move";
@@ -117,10 +112,23 @@ impl ProgressFile {
         Ok(())
     }
 
-    pub(super) fn save(&mut self, progress: Progress) -> anyhow::Result<()> {
+    /// Moves the start of a partition's tail past a record that now counts as stored.
+    pub(super) fn advance_tail(&mut self, partition: u32, offset: Option<u64>) {
+        if let Some(offset) = offset {
+            let start = self.tail_starts.entry(partition).or_default();
+            *start = (offset + 1).max(*start);
+        } else {
+            self.tail_starts.remove(&partition);
+        }
+    }
+
+    pub(super) fn save(&mut self, mut progress: Progress) -> anyhow::Result<()> {
+        progress.tail_hash = hash(&self.tail_starts);
         let mut text = serde_json::to_vec(&progress)?;
-        assert!(text.len() <= FILE_BYTES, "four numbers fit the file");
-        text.resize(FILE_BYTES, b' ');
+        assert!(text.len() <= HEADER_BYTES, "five numbers fit the header");
+        text.resize(HEADER_BYTES, b' ');
+        serde_json::to_writer(&mut text, &Vec::from_iter(&self.tail_starts))?;
+        text.push(b'\n');
 
         let written = self.file.write_all_at(&text, 0).and_then(|()| self.file.sync_data());
         written.with_context(|| format!("write {}", self.path.display()))?;
@@ -148,6 +156,13 @@ impl Drop for ProgressFile {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+fn parse_starts(text: &[u8], expected_hash: u64) -> Option<BTreeMap<u32, u64>> {
+    let line = text.split(|byte| *byte == b'\n').next()?;
+    let pairs: Vec<(u32, u64)> = quipu_json::from_slice(line).ok()?;
+    let starts = BTreeMap::from_iter(pairs);
+    (hash(&starts) == expected_hash).then_some(starts)
 }
 
 /// The topic's id distinguishes it from a recreated topic, and from one in another cluster.

@@ -17,11 +17,12 @@ use crate::export::file::Schema;
 use crate::{export, output, start_point};
 
 pub(super) struct Target {
-    name: String,
+    pub(super) name: String,
     pub(super) id: TopicId,
     pub(super) partitions: u32,
     /// Whether the exported topic had as many partitions.
     pub(super) keeps_partitions: bool,
+    pub(super) keeps_times: bool,
     requires_keys: bool,
     /// `--delayed`.
     allows_delayed: bool,
@@ -93,6 +94,7 @@ impl Target {
             id: topic.id,
             partitions: topic.partitions(),
             keeps_partitions: topic.partitions() == partitions,
+            keeps_times,
             requires_keys: topic.requires_keys,
             allows_delayed: args.delayed,
             lifetime,

@@ -1,0 +1,122 @@
+//! Finds the records that were in flight when an import stopped, and that the topic has stored.
+//!
+//! A record counts only if all earlier ones of its partition were found before it. Sending the
+//! others again therefore keeps the order.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use quipu_client::{Client, Error, NewRecord, OutOfRange, Record, TimestampMs, partition_for_key};
+use quipu_types::record::RecordHeader;
+
+use super::order::hash;
+use super::target::Target;
+use crate::output;
+
+/// Records whose order in the topic is known.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Sequence {
+    Partition(u32),
+    /// The records with this content for which the producer chooses any partition.
+    Content(u64),
+}
+
+struct Expected {
+    line: u64,
+    content: u64,
+    /// `None` if the producer or the leader sets it.
+    timestamp: Option<TimestampMs>,
+}
+
+#[derive(Default)]
+pub(super) struct Tail {
+    expected: BTreeMap<Sequence, VecDeque<Expected>>,
+    /// The partition and the offset of each line that is stored.
+    pub(super) found: BTreeMap<u64, (u32, u64)>,
+    /// How many of the other lines may be stored too.
+    pub(super) repeated_max: u64,
+}
+
+impl Tail {
+    /// Adds the next record that was in flight.
+    pub(super) fn push(&mut self, line: u64, record: &NewRecord, target: &Target) {
+        let content = content_hash(record.key.as_ref(), record.value.as_ref(), &record.headers);
+        let sequence = match (record.partition, &record.key) {
+            (Some(index), _) => Sequence::Partition(index),
+            (None, Some(key)) => Sequence::Partition(partition_for_key(key, target.partitions)),
+            (None, None) if target.partitions == 1 => Sequence::Partition(0),
+            (None, None) => Sequence::Content(content),
+        };
+        let timestamp = record.timestamp.filter(|_| target.keeps_times);
+        self.expected.entry(sequence).or_default().push_back(Expected { line, content, timestamp });
+        self.repeated_max += 1;
+    }
+
+    /// Reads the partitions in `starts`, from those offsets to their ends.
+    pub(super) async fn search(
+        &mut self,
+        client: &Client,
+        target: &Target,
+        starts: &BTreeMap<u32, u64>,
+    ) -> Result<(), Error> {
+        if self.expected.is_empty() || starts.is_empty() {
+            return Ok(());
+        }
+        match self.read(client, &target.name, starts).await {
+            Ok(others) if starts.len() == target.partitions as usize => {
+                self.repeated_max = self.repeated_max.min(others);
+            }
+            Ok(_) => {}
+            Err(error) if error.is_denied() => {
+                output::note(&format!("note: cannot check which records are stored: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Returns the number of records that were not expected.
+    async fn read(
+        &mut self,
+        client: &Client,
+        topic: &str,
+        starts: &BTreeMap<u32, u64>,
+    ) -> Result<u64, Error> {
+        let replay = client.replay(topic).partitions(starts.keys().copied());
+        let replay = replay.start_offsets(starts.clone()).on_out_of_range(OutOfRange::Earliest);
+        let mut reader = replay.open().await?;
+
+        let mut others = 0;
+        while let Some(record) = reader.next().await {
+            let record = match record {
+                // An import writes no such batch.
+                Err(Error::Undecodable(_)) => continue,
+                record => record?,
+            };
+            if record.offset < starts[&record.partition] || !self.take(&record) {
+                others += 1;
+            }
+        }
+        Ok(others)
+    }
+
+    /// Returns whether the record was the next of a sequence.
+    fn take(&mut self, record: &Record) -> bool {
+        let content = content_hash(record.key.as_ref(), record.value.as_ref(), &record.headers);
+        for sequence in [Sequence::Partition(record.partition), Sequence::Content(content)] {
+            let Some(queue) = self.expected.get_mut(&sequence) else { continue };
+            let Some(next) = queue.front() else { continue };
+            if next.content == content && next.timestamp.is_none_or(|it| it == record.timestamp) {
+                self.found.insert(next.line, (record.partition, record.offset));
+                self.repeated_max -= 1;
+                queue.pop_front();
+                return true;
+            }
+        }
+        false
+    }
+}
+
+fn content_hash(key: Option<&Bytes>, value: Option<&Bytes>, headers: &[RecordHeader]) -> u64 {
+    headers.iter().fold(hash((key, value)), |sum, it| hash((sum, it.key(), it.value())))
+}
