@@ -51,9 +51,9 @@ impl DiskState {
 /// full.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    data: Volume,
+    data: Volume<false>,
     /// It is measured only if the journal has a disk of its own.
-    journal: Volume,
+    journal: Volume<true>,
     /// Bytes admitted since the last measurement began.
     admitted_bytes: AtomicU64,
     /// Bytes admitted in the interval before the last measurement. They are still counted, because
@@ -68,7 +68,7 @@ pub struct DiskSpace {
 
 /// The last measurement of one disk.
 #[derive(Debug, Default)]
-struct Volume {
+struct Volume<const IS_JOURNAL: bool> {
     /// A [`DiskState`].
     state: AtomicU8,
     free: AtomicU64,
@@ -76,7 +76,7 @@ struct Volume {
     required: AtomicU64,
 }
 
-impl Volume {
+impl<const IS_JOURNAL: bool> Volume<IS_JOURNAL> {
     fn record(&self, free: u64, required: u64) -> Option<DiskState> {
         let before = self.state();
         let after = next_state(free, required, before);
@@ -94,7 +94,7 @@ impl Volume {
     /// The space that is left after `taken` more bytes.
     fn space_after(&self, taken: u64) -> Full {
         let free = self.free.load(Ordering::Acquire).saturating_sub(taken);
-        Full { free, required: self.required.load(Ordering::Acquire) }
+        Full { free, required: self.required.load(Ordering::Acquire), is_journal: IS_JOURNAL }
     }
 
     fn full(&self) -> Option<Full> {
@@ -153,7 +153,7 @@ impl DiskSpace {
     /// Whether the journal's own disk is so low that checkpoints must release all sealed files.
     #[must_use]
     pub fn is_journal_low(&self) -> bool {
-        let Full { free, required } = self.journal.space_after(0);
+        let Full { free, required, .. } = self.journal.space_after(0);
         free < required.saturating_mul(PURGE_FACTOR)
     }
 
@@ -247,7 +247,7 @@ impl DiskSpace {
     pub fn spare(&self) -> u64 {
         match self.estimate_data() {
             Full { required: 0, .. } => u64::MAX,
-            Full { free, required } => free.saturating_sub(required),
+            Full { free, required, .. } => free.saturating_sub(required),
         }
     }
 }

@@ -177,7 +177,7 @@ fn produce() {
             NEVER,
         ),
         (
-            ProduceError::StorageFull(Full { free: 1, required: 2 }),
+            ProduceError::StorageFull(Full { free: 1, required: 2, is_journal: false }),
             ErrorCode::StorageFull,
             NO,
             LATER,

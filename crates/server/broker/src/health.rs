@@ -540,7 +540,7 @@ mod tests {
     #[test]
     fn a_full_disk_and_an_unopened_shard_are_problems() {
         let mut survey = survey();
-        survey.full = Some(Full { free: 1 << 20, required: 2 << 20 });
+        survey.full = Some(Full { free: 1 << 20, required: 2 << 20, is_journal: false });
         survey.unopened.insert(ShardId::new(1), "damaged".to_owned());
         assert_eq!(
             sentences(&survey.problems()),

@@ -161,17 +161,23 @@ fn drained(views: &Views, node: &NodeDescription, now_ms: i64) -> Finding {
 fn short_of_disk(views: &Views) -> Vec<Finding> {
     let findings = views.responses.iter().filter_map(|(node, view)| {
         let full = view.cluster.storage_full?;
+        let disk = if full.is_journal { "journal's disk" } else { "disk" };
+        let advice = if full.is_journal {
+            "free or add space on that disk; writes resume automatically"
+        } else {
+            "free or add disk space, or retain less data (retention-time, retention-bytes); \
+             writes resume automatically"
+        };
         Some(Finding::new(
             Severity::Error,
             "disk-short",
             Place::Node(*node),
             format!(
-                "rejects writes: its disk has {} free, {} are required",
+                "rejects writes: its {disk} has {} free, {} are required",
                 crate::text::bytes(full.free_bytes),
                 crate::text::bytes(full.required_bytes)
             ),
-            "free or add disk space, or retain less data (retention-time, retention-bytes); \
-             writes resume automatically",
+            advice,
         ))
     });
     findings.collect()
@@ -388,7 +394,8 @@ mod tests {
     fn a_full_disk_is_reported_with_free_and_required_bytes() {
         let mut views = samples::views(3);
         let view = views.responses.get_mut(&2).expect("the node responded");
-        view.cluster.storage_full = Some(StorageFull { free_bytes: 7, required_bytes: 100 });
+        view.cluster.storage_full =
+            Some(StorageFull { free_bytes: 7, required_bytes: 100, is_journal: false });
         let found = only(&views);
         assert_eq!((found.kind, found.place.to_string().as_str()), ("disk-short", "node 2"));
         assert!(found.what.contains("7 B") && found.what.contains("100 B are required"));

@@ -135,12 +135,19 @@ pub enum StopCause {
 
 /// The disk is too full to accept the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{} of disk space free, {} required", mebibytes(*free), mebibytes(*required))]
+#[error("{} of disk space free{}, {} required", mebibytes(*free), place(*is_journal), mebibytes(*required))]
 pub struct Full {
     /// Free bytes at the last measurement, minus the bytes admitted since.
     pub free: u64,
     /// Bytes that must be free.
     pub required: u64,
+    /// Whether it is the journal's own disk, and not that of the data directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_journal: bool,
+}
+
+const fn place(is_journal: bool) -> &'static str {
+    if is_journal { " on the journal's disk" } else { "" }
 }
 
 fn mebibytes(bytes: u64) -> String {

@@ -36,7 +36,7 @@ fn a_measurement_closes_it_and_another_opens_it() {
     assert_eq!(space.record_measurement(7_000, 1_000), None);
     assert_eq!((space.admit(100), space.spare()), (Ok(()), 5_800));
     assert_eq!(space.record_measurement(700, 1_000), Some(Short));
-    let full = Full { free: 700, required: 1_000 };
+    let full = Full { free: 700, required: 1_000, is_journal: false };
     assert_eq!(space.full(), Some(full));
     assert_eq!(space.admit(1), Err(Full { free: 500, ..full }));
     assert_eq!(space.admit_entries(1), Ok(()));
@@ -57,7 +57,7 @@ fn small_entries_are_admitted_while_events_are_rejected() {
     assert_eq!(space.admit_entries(100), Ok(()));
     space.record_measurement(1 << 19, 67 << 20);
     assert!(space.admit_entries(100).is_err());
-    let full = Full { free: 11 << 20, required: 70_424_166 };
+    let full = Full { free: 11 << 20, required: 70_424_166, is_journal: false };
     assert_eq!(full.to_string(), "11.0 MiB of disk space free, 67.1 MiB required");
 }
 
@@ -72,7 +72,7 @@ fn a_snapshot_needs_twice_its_size_until_it_is_installed() {
     space.record_measurement(10_000, 1_000);
     let mut room = Reservation::new(Arc::clone(&space), 2_000);
     assert_eq!(room.grow(3_000), Ok(()));
-    let full = Full { free: 2_000, required: 1_000 };
+    let full = Full { free: 2_000, required: 1_000, is_journal: false };
     assert_eq!(room.grow(1_000), Err(full), "2,000 again, 3,000 and 3,000 again");
     space.begin_measuring();
     space.begin_measuring();
@@ -95,7 +95,7 @@ async fn load_between_two_measurements_is_counted() {
     assert!(!is_due().await);
     // Between measurements, client writes may use only half of the required space. The other half
     // is a margin for writes that were admitted earlier and may not be on disk yet.
-    assert_eq!(space.admit(100), Err(Full { free: 600, required: 1_000 }));
+    assert_eq!(space.admit(100), Err(Full { free: 600, required: 1_000, is_journal: false }));
     assert!(is_due().await);
     assert_eq!(
         space.admit_entries(100),
@@ -122,11 +122,12 @@ fn the_disk_of_the_journal_is_purged_first_and_then_limits_only_entries() {
     assert_eq!(space.record_journal_measurement(1_900, 1_000), None);
     assert!(space.is_journal_low());
     assert_eq!(space.admit(1_000), Ok(()));
-    assert_eq!(space.admit(1_000), Err(Full { free: 900, required: 1_000 }));
+    assert_eq!(space.admit(1_000), Err(Full { free: 900, required: 1_000, is_journal: true }));
 
     assert_eq!(space.record_journal_measurement(200, 1_000), Some(Critical));
     assert_eq!(space.measured_state(), Critical);
-    assert_eq!(space.full(), Some(Full { free: 200, required: 1_000 }));
+    assert_eq!(space.full(), Some(Full { free: 200, required: 1_000, is_journal: true }));
+    assert!(space.admit(1).unwrap_err().to_string().contains("on the journal's disk"));
     assert!(space.admit_entries(1).is_err());
     assert_eq!(Reservation::new(Arc::clone(&space), 0).grow(5_000), Ok(()));
     assert!(space.spare() > 1 << 29);

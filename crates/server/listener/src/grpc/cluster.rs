@@ -46,9 +46,10 @@ async fn describe(
         time_ms: Some(cluster.time_ms),
         kafka_addresses: cluster.kafka_addresses,
         revoked_certificates: cluster.revoked_certificates,
-        storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
+        storage_full: cluster.full.map(|Full { free, required, is_journal }| v1::StorageFull {
             free_bytes: free,
             required_bytes: required,
+            is_journal,
         }),
         traffic: Some(v1::Traffic {
             bytes_in: cluster.traffic.bytes_in,

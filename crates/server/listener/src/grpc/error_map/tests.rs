@@ -113,7 +113,7 @@ fn produce() {
             Again::Never,
         ),
         (
-            ProduceError::StorageFull(Full { free: 1, required: 2 }),
+            ProduceError::StorageFull(Full { free: 1, required: 2, is_journal: false }),
             "STORAGE_FULL",
             NONE,
             Again::Later,
