@@ -16,11 +16,11 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, future};
 use quipu_objects::{Entry, Objects};
-use quipu_types::TimestampMs;
+use quipu_types::{TimestampMs, hex};
 
 use crate::error::{Error, FOREIGN, KeyMismatch, Result};
 pub(crate) use cipher::encrypted_bytes;
-use key::{ID_DIGITS, hex};
+use key::ID_DIGITS;
 pub use key::{InvalidKey, Key};
 
 const ENCRYPTED: &str = ".enc";

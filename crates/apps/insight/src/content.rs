@@ -4,15 +4,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub use quipu_types::hex;
 use serde::Serialize;
 use serde_json::value::RawValue;
-
-/// Two lower-case digits for each byte.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
 
 #[derive(Serialize)]
 #[serde(untagged)]

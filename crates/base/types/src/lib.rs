@@ -25,7 +25,6 @@ pub mod health;
 mod ids;
 mod level;
 pub mod limits;
-mod list;
 mod name;
 mod offset;
 mod offset_gaps;
@@ -38,6 +37,7 @@ pub mod schema;
 mod security;
 mod start_history;
 pub mod stream;
+mod text;
 pub mod transaction;
 mod units;
 
@@ -50,7 +50,6 @@ pub use ids::{
     TopicId,
 };
 pub use level::{FormatLevel, LEVEL, LevelRange, MIN_LEVEL};
-pub use list::{abridged, named};
 pub use name::{InvalidTopicName, TopicName};
 pub use offset::{Acks, LeaderEpoch, Offset, Progress};
 pub use offset_gaps::OffsetGaps;
@@ -60,4 +59,5 @@ pub use quipu_derive::OperationError;
 pub use raft::{EntryId, LogIndex, Term};
 pub use security::{Enforcement, Secret};
 pub use start_history::StartHistory;
+pub use text::{abridged, hex, named};
 pub use units::{ByteCount, InvalidByteCount, TimestampMs};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::{hmac, rand};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quipu_types::hex;
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "quipu-backup-key-1:";
@@ -76,8 +77,4 @@ impl fmt::Debug for Key {
 
 fn sign(secret: &[u8], content: &[u8]) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), content)
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

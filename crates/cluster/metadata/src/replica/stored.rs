@@ -197,7 +197,7 @@ impl RootRow {
     pub(super) fn new(applied: &AppliedState, state: &State) -> Self {
         Self {
             applied: applied.applied,
-            membership: to_hex(&applied.membership),
+            membership: quipu_types::hex(&applied.membership),
             core: Core::new(state),
         }
     }
@@ -284,10 +284,6 @@ fn encode(row: &impl Serialize) -> Bytes {
 
 fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, InvalidRow> {
     serde_json::from_slice(bytes).map_err(|error| InvalidRow(error.to_string()))
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn from_hex(text: &str) -> Option<Bytes> {

@@ -1,4 +1,4 @@
-//! Lists in messages.
+//! Lists and bytes as text.
 
 /// Maximum number of items that are listed individually.
 const NAMED_MAX: usize = 8;
@@ -18,6 +18,13 @@ pub fn abridged(items: impl IntoIterator<Item: ToString>) -> String {
         0 => shown.join(", "),
         rest => format!("{} and {rest} more", shown.join(", ")),
     }
+}
+
+/// Two lower-case digits for each byte.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 #[cfg(test)]
