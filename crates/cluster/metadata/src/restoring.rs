@@ -13,16 +13,17 @@ pub struct Restoring {
     /// The id of the topic in the backup.
     pub source: TopicId,
     pub is_whole_cluster: bool,
+    /// A checksum of the damaged data that the restore skips, if there is any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<u64>,
 }
 
 impl Restoring {
-    /// Whether a restore with this name may continue the topic. A restore that skips damaged data
-    /// appends `; ` and a description to the name. It may continue the plain restore, but not the
-    /// reverse, because the plain restore would not report what is missing.
+    /// Whether the restore `next` may continue this one. One that skips damaged data may continue a
+    /// plain one, but not the reverse, because the plain one would not report what is missing.
     #[must_use]
-    pub fn admits(&self, backup: &str) -> bool {
-        backup == self.backup
-            || backup.split_once("; ").is_some_and(|(plain, _)| plain == self.backup)
+    pub fn admits(&self, next: &Self) -> bool {
+        self.backup == next.backup && (self.losses.is_none() || self.losses == next.losses)
     }
 }
 

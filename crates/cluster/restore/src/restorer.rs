@@ -41,6 +41,8 @@ pub struct RestoreTopic {
     pub config: BTreeMap<String, String>,
     /// The end offset of each partition in the backup.
     pub ends: Vec<u64>,
+    /// See [`Restoring::losses`].
+    pub losses: Option<u64>,
     pub is_validate_only: bool,
 }
 
@@ -135,7 +137,7 @@ impl Target {
             return Err(RestoreRefusal::Finished(topic).into());
         };
         match route.arrived_by {
-            Some(move_id) if mark.admits(backup) => {
+            Some(move_id) if mark.backup == backup => {
                 Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, move_id })
             }
             _ => Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into()),
@@ -318,7 +320,7 @@ impl Restorer {
         request: RestoreTopic,
         deadline: Deadline,
     ) -> Result<Option<RestoringTopic>, RestoreError> {
-        let RestoreTopic { name, is_whole_cluster, ends, .. } = request;
+        let RestoreTopic { name, is_whole_cluster, ends, losses, .. } = request;
         let mut record: Box<TopicRecord> = restore::decode(&request.record)?;
         let partitions = record.partitions.len();
         let given = ends.len();
@@ -339,7 +341,7 @@ impl Restorer {
 
         let source = record.id;
         record.id = TopicId::new(uuid::Uuid::new_v4());
-        let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
+        let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster, losses };
         let lineage = Lineage::new(self.node.cluster_time(), record.lineage.as_deref(), ends);
         record.restoring = Some(Arc::new(mark));
         record.lineage = Some(Arc::new(lineage));

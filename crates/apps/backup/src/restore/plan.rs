@@ -10,7 +10,7 @@ use quipu_types::{ErrorCode, TimestampMs, TopicName, abridged, print_duration};
 
 use super::error::RestoreError;
 use super::retention::{Retention, expired_percent};
-use super::steps::{CALLS_MAX, LOSSES, Steps};
+use super::steps::{CALLS_MAX, Steps};
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{ErasureId, Manifest, Partition, Schema, Topic};
 use crate::repository::{Repository, time_text};
@@ -145,7 +145,7 @@ impl Plan {
 
         let is_resumed = unfinished_backup == Some(manifest.taken_at);
         if is_resumed && let Some(mark) = mark {
-            check_continuation(&mark.backup, &steps.backup, &request.scope)?;
+            check_continuation(mark, &steps, &request.scope)?;
         }
 
         let mut plan = Self {
@@ -512,13 +512,17 @@ async fn find_losses(
     }
 }
 
-/// Compares the name of an unfinished restore with that of the run that would continue it.
-fn check_continuation(begun: &str, planned: &str, scope: &Scope) -> Result<(), RestoreError> {
+/// Compares an unfinished restore with the run that would continue it.
+fn check_continuation(
+    begun: &v1::RestoringTopic,
+    planned: &Steps,
+    scope: &Scope,
+) -> Result<(), RestoreError> {
     let remedy = scope.how_to_abandon();
-    if begun.split(LOSSES).next() != planned.split(LOSSES).next() {
+    if begun.backup != planned.backup {
         return Err(RestoreError::ErasedMeanwhile { remedy });
     }
-    if begun.contains(LOSSES) && begun != planned {
+    if begun.losses.is_some() && begun.losses != planned.losses {
         return Err(RestoreError::DamageChanged { remedy });
     }
     Ok(())

@@ -17,8 +17,6 @@ use crate::vault::Vault;
 /// Maximum number of concurrent small calls to the cluster. Concurrent calls are faster, because
 /// the nodes flush their commands together.
 pub(super) const CALLS_MAX: usize = 128;
-/// Precedes the checksum of the losses in the name of a restore. Nodes recognise its semicolon.
-pub(super) const LOSSES: &str = "; without damage ";
 
 #[derive(Debug)]
 pub(super) struct Steps {
@@ -26,11 +24,13 @@ pub(super) struct Steps {
     /// The name of the backup. The cluster marks each topic that is being restored with this name,
     /// by which a later run recognises its unfinished restore.
     pub(super) backup: String,
+    /// A checksum of the skipped offsets.
+    pub(super) losses: Option<u64>,
 }
 
 impl Steps {
     pub(super) fn new(admin: Admin, cluster: ClusterId, backup: TimestampMs) -> Self {
-        Self { admin, backup: format!("{} of cluster {cluster}", time_text(backup)) }
+        Self { admin, backup: format!("{} of cluster {cluster}", time_text(backup)), losses: None }
     }
 
     /// Adds the number of applied erasures to `self.backup`. A run that applies more erasures then
@@ -42,8 +42,7 @@ impl Steps {
         self
     }
 
-    /// Adds a checksum of the skipped offsets to `self.backup`. A run that would report other losses
-    /// then cannot continue this restore.
+    /// Sets `self.losses`. A run that would report other losses then cannot continue this restore.
     pub(super) async fn with_losses(mut self, losses: &[Loss], vault: &Vault) -> Self {
         if losses.is_empty() {
             return self;
@@ -51,7 +50,8 @@ impl Steps {
         let places = Vec::from_iter(losses.iter().map(|it| (&it.topic, it.partition, &it.offsets)));
         let json = serde_json::to_vec(&places).expect("the list has no maps");
         let checksum = vault.hash(&Bytes::from(json)).await;
-        self.backup = format!("{}{LOSSES}{checksum:.16}", self.backup);
+        self.losses =
+            Some(u64::from_str_radix(&checksum[..16], 16).expect("a hash is hexadecimal"));
         self
     }
 
@@ -74,7 +74,10 @@ impl Steps {
         topic_in(self.admin.restore_step(request).await?)
     }
 
-    fn request(&self, step: Step) -> v1::RestoreRequest {
+    fn request(&self, mut step: Step) -> v1::RestoreRequest {
+        if let Step::Topic(topic) = &mut step {
+            topic.losses = self.losses;
+        }
         v1::RestoreRequest {
             backup: self.backup.clone(),
             step: Some(step),

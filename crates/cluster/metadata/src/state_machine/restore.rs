@@ -21,7 +21,7 @@ use crate::names::NameChange;
 use crate::placement::Rule;
 use crate::policy::{Creation, Policy};
 use crate::refusal::Refusal;
-use crate::restore::{Entry, RestoreChange, RestoreRefusal, queue_id};
+use crate::restore::{Entry, RestoreChange, RestoreRefusal, Restoring, queue_id};
 use crate::schemas::SCHEMAS_SKIPPED;
 use crate::topic_config::Setting;
 
@@ -49,7 +49,7 @@ pub(super) fn change(
             Ok(Outcome::TopicCreated(topic))
         }
         RestoreChange::Settings { backup, entries } => {
-            if !has_begun(&state.image, &backup) {
+            if !cluster_marks(&state.image).any(|mark| mark.backup == backup) {
                 check_no_topics(&state.image)?;
             }
             let mut image = state.image.clone();
@@ -73,10 +73,10 @@ pub(super) fn change(
     }
 }
 
-/// Whether the whole cluster is being restored from this backup.
-fn has_begun(image: &Image, backup: &str) -> bool {
-    let mut marks = image.topics.values().filter_map(|topic| topic.restoring.as_ref());
-    marks.any(|mark| mark.is_whole_cluster && mark.admits(backup))
+/// The marks of an unfinished restore of the whole cluster.
+fn cluster_marks(image: &Image) -> impl Iterator<Item = &Restoring> {
+    let marks = image.topics.values().filter_map(|topic| topic.restoring.as_deref());
+    marks.filter(|mark| mark.is_whole_cluster)
 }
 
 fn check_no_topics(image: &Image) -> Result<(), RestoreRefusal> {
@@ -112,7 +112,7 @@ fn place_topic(
             return Err(RestoreRefusal::Invalid(why).into());
         }
     };
-    if mark.is_whole_cluster && !has_begun(image, &mark.backup) {
+    if mark.is_whole_cluster && !cluster_marks(image).any(|earlier| earlier.admits(mark)) {
         check_no_topics(image)?;
         if let Some((subject, _)) = image.schemas.all_versions().next() {
             return Err(RestoreRefusal::NotEmpty(format!("the subject {subject}")).into());
@@ -121,7 +121,7 @@ fn place_topic(
 
     if let Some(known) = image.topic(&topic.name) {
         if let Some(earlier) = &known.restoring
-            && earlier.admits(&mark.backup)
+            && earlier.admits(mark)
             && earlier.source == mark.source
             && earlier.is_whole_cluster == mark.is_whole_cluster
         {

@@ -31,10 +31,17 @@ pub(super) async fn handle(
             let topics = caller.restoring_topics(deadline).await?;
             response.topics = topics.into_iter().map(encode_topic).collect();
         }
-        Step::Topic(v1::RestoreTopic { record, name, is_whole_cluster, config, ends }) => {
+        Step::Topic(v1::RestoreTopic { record, name, is_whole_cluster, config, ends, losses }) => {
             let is_validate_only = request.validate_only;
-            let command =
-                RestoreTopic { record, name, is_whole_cluster, config, ends, is_validate_only };
+            let command = RestoreTopic {
+                record,
+                name,
+                is_whole_cluster,
+                config,
+                ends,
+                losses,
+                is_validate_only,
+            };
             if let Some(topic) = caller.restore_topic(backup, command, deadline).await? {
                 response.topics.push(encode_topic(topic));
             }
@@ -86,6 +93,7 @@ fn encode_topic(topic: RestoringTopic) -> v1::RestoringTopic {
         topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
         backup: topic.mark.backup,
         is_whole_cluster: topic.mark.is_whole_cluster,
+        losses: topic.mark.losses,
         replication: topic.replication.into(),
         retention_ms: topic.retention_ms,
     }

@@ -12,7 +12,8 @@ fn create(replication: u8, down: BTreeSet<NodeId>) -> Command {
 }
 
 fn restore_copy(source: &TopicRecord, replication: u8, down: BTreeSet<NodeId>) -> Command {
-    let mark = Restoring { backup: "a".into(), source: source.id, is_whole_cluster: false };
+    let mark =
+        Restoring { backup: "a".into(), source: source.id, is_whole_cluster: false, losses: None };
     let record = Box::new(TopicRecord {
         id: TopicId::from_bytes([3; 16]),
         name: name("restored"),

@@ -23,9 +23,18 @@ fn step(change: RestoreChange) -> Command {
 }
 
 fn fees_of(source: &State, backup: &str, is_whole_cluster: bool) -> Command {
+    salvaged_fees_of(source, backup, None, is_whole_cluster)
+}
+
+fn salvaged_fees_of(
+    source: &State,
+    backup: &str,
+    losses: Option<u64>,
+    is_whole_cluster: bool,
+) -> Command {
     let saved = saved_topic(source.image.topic(&name("fees")).expect("exists"));
     let mut record: Box<TopicRecord> = decode(saved.as_bytes()).expect("decode");
-    let mark = Restoring { backup: backup.into(), source: record.id, is_whole_cluster };
+    let mark = Restoring { backup: backup.into(), source: record.id, is_whole_cluster, losses };
     (record.id, record.restoring) = (NEW, Some(Arc::new(mark)));
     step(RestoreChange::Topic { record, set: Vec::new(), down: BTreeSet::new() })
 }
@@ -88,11 +97,12 @@ fn a_marked_topic_belongs_to_its_restore_until_that_finishes() {
 fn a_restore_that_skips_damage_continues_a_plain_one_and_no_other_continues_it() {
     for is_whole_cluster in [true, false] {
         let (source, mut state) = (with_fees(1, None), formed(1));
-        for name in ["a", "a; damage 1", "a; damage 1"] {
-            run(&mut state, fees_of(&source, name, is_whole_cluster)).expect("restore");
+        for losses in [None, Some(1), Some(1)] {
+            run(&mut state, salvaged_fees_of(&source, "a", losses, is_whole_cluster))
+                .expect("restore");
         }
-        for name in ["a", "a; damage 2", "b; damage 1"] {
-            let other = fees_of(&source, name, is_whole_cluster);
+        for (name, losses) in [("a", None), ("a", Some(2)), ("b", Some(1))] {
+            let other = salvaged_fees_of(&source, name, losses, is_whole_cluster);
             assert_eq!(refusal(&mut state, other), ErrorCode::RestoreConflict);
         }
     }
