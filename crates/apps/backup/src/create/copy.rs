@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
+use tokio::sync::Semaphore;
 
 use super::source::View;
 use crate::error::{Error, Observer, Result};
@@ -16,9 +17,13 @@ use crate::manifest::{Manifest, Object, Partition};
 use crate::repository::{Folder, Repository};
 use crate::vault::encrypted_bytes;
 
-/// Number of partitions that are copied concurrently. Each has two objects in memory: one is read
+/// Number of small partitions that are copied concurrently. Each mostly waits for the storage.
+const SLOTS: usize = 32;
+/// A larger partition takes a slot for each of these amounts, up to [`PARTITION_SLOTS_MAX`].
+const SLOT_BYTES: u64 = 128 << 10;
+/// So four large partitions are copied concurrently. Each has two objects in memory: one is read
 /// while the other is uploaded.
-const CONCURRENT_PARTITIONS: usize = 4;
+const PARTITION_SLOTS_MAX: u32 = 8;
 const OBJECT_BYTES: usize = if cfg!(test) { 400 } else { 16 << 20 };
 /// The size of all concurrent reads together. It covers a long round trip, and still arrives in time
 /// on a slow link.
@@ -61,10 +66,15 @@ impl Copier<'_> {
         // Copy compacted partitions first. If a run is interrupted while it copies one of them from
         // its start, the next run cannot continue that copy.
         partitions.sort_unstable();
-        let open_holes = AtomicU32::new(0);
+        let open_holes = &AtomicU32::new(0);
+        let slots = &Semaphore::new(SLOTS);
         stream::iter(partitions)
-            .map(|(_, topic, id)| self.fill_partition(view, topic, id, &open_holes))
-            .buffer_unordered(CONCURRENT_PARTITIONS)
+            .map(|(_, topic, id)| async move {
+                // The semaphore is never closed, so this cannot fail.
+                let _permit = slots.acquire_many(slots_for(view.bytes(id))).await.ok();
+                self.fill_partition(view, topic, id, open_holes).await
+            })
+            .buffer_unordered(SLOTS)
             .try_collect()
             .await
     }
@@ -140,6 +150,11 @@ impl Copier<'_> {
         change(&mut uploaded);
         self.observer.progress(uploaded.bytes, uploaded.expected_bytes.max(uploaded.bytes));
     }
+}
+
+fn slots_for(partition_bytes: u64) -> u32 {
+    let slots = u32::try_from(partition_bytes.div_ceil(SLOT_BYTES)).unwrap_or(u32::MAX);
+    slots.clamp(1, PARTITION_SLOTS_MAX)
 }
 
 /// Estimates the size of a partition's holes from their share of its offsets.
