@@ -6,6 +6,9 @@
 
 A backup is compared with a flushed copy of its files, and a restore with three such copies, one for
 each replica. All sources were written just before. TMPDIR needs eight times the largest size.
+
+Backups are encrypted with the key of the tests. By default each node sends at most 100 MiB/s to a
+backup; `--set limits.catch-up-rate=4GiB` lifts that limit.
 """
 
 import argparse
@@ -84,10 +87,11 @@ def speed(args, mib: int) -> None:
         with cluster_with(args) as cluster:
             start_load(cluster, rate=0, records=mib * 1024).kill()
             created = measure(cluster, "create", saved)
+        assert any(saved.rglob("*.log.*.enc")), "the backup is not encrypted"
         with cluster_with(args) as cluster:
             # The count below would include an offset gap.
             restored = measure(cluster, "restore", saved, "--yes", "--offset-gap=0")
-            assert count(cluster) >= mib * 1024
+            until("the restored records", lambda: count(cluster) >= mib * 1024)
         size = json.loads(created[2])["bytes"] / MIB
         for name, (seconds, memory, _), copies in [("backup", created, 1), ("restore", restored, len(NODES))]:
             plain = copy(saved, copies)
