@@ -290,8 +290,10 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
 fn what_to_repeat(plan: &Plan) -> String {
     let mut text = "repeat the erasures since the newest backup".to_owned();
     if !plan.erasures.is_empty() {
-        let ids = BTreeSet::from_iter(plan.erasures.iter().map(|it| it.id));
-        let applied = quipu_types::named("erasure", ids.into_iter().rev());
+        // A number alone is ambiguous, because a later cluster can save its erasures here too.
+        let ids = BTreeSet::from_iter(plan.erasures.iter().map(|it| (it.started, it.id)));
+        let names = ids.into_iter().rev().map(|(started, id)| format!("{id} of {}", time(started)));
+        let applied = quipu_types::named("erasure", names);
         text.push_str(&format!(" (except {applied}, which this restore has applied)"));
     }
     if plan.request.scope == Scope::Cluster {
