@@ -11,7 +11,7 @@ from .. import _metrics
 from .._calls.nodes import present
 from .._errors import QuipuError, log
 from .._time import TIMEOUT, Deadline, duration
-from .._workers.job import Job, Lock, Outcome, Source
+from .._workers.job import PAUSE_MAX, PAUSE_MIN, Job, Lock, Outcome, Source
 from .action import unstorable
 from .client import FlowClient
 from .definition import Definition
@@ -19,8 +19,6 @@ from .definition import Definition
 # The seconds for which a result is retried. It counts even after its lock has expired.
 RESULT_TIMEOUT = 600.0
 TASKS_MAX = 64
-PAUSE_MIN = 0.01
-PAUSE_MAX = 365 * 86400.0
 
 
 def handler_key(flow: str, action: str) -> str:

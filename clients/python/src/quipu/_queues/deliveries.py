@@ -10,7 +10,7 @@ from .. import _metrics
 from .._calls.nodes import Nodes, route
 from .._errors import QuipuError, log, unreachable
 from .._time import TIMEOUT, Deadline, duration
-from .._workers.job import Job, Kind, Lock, Outcome, Source
+from .._workers.job import PAUSE_MAX, PAUSE_MIN, Job, Kind, Lock, Outcome, Source
 
 VERDICTS: Mapping[Kind, str] = {
     "done": "ack",
@@ -27,9 +27,6 @@ FAILURES_MAX = 50
 METADATA_PAIRS_MAX = 32
 METADATA_BYTES_MAX = 4096
 RESEND_PAUSE = 0.1
-# A handler that always defers must not keep its worker and the cluster busy.
-PAUSE_MIN = 0.01
-PAUSE_MAX = 365 * 24 * 3600
 
 
 @dataclass(frozen=True)

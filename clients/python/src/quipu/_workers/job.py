@@ -11,6 +11,9 @@ from dataclasses import dataclass
 from typing import Any, Literal, Protocol
 
 ERROR_LENGTH_MAX = 2000
+# A handler that always defers must not keep its worker and the cluster busy.
+PAUSE_MIN = 0.01
+PAUSE_MAX = 365 * 24 * 3600
 
 Kind = Literal[
     "done",
