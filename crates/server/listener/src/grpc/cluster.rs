@@ -46,9 +46,10 @@ async fn describe(
         time_ms: Some(cluster.time_ms),
         kafka_addresses: cluster.kafka_addresses,
         revoked_certificates: cluster.revoked_certificates,
-        storage_full: cluster.full.map(|Full { free, required }| v1::StorageFull {
+        storage_full: cluster.full.map(|Full { free, required, is_journal }| v1::StorageFull {
             free_bytes: free,
             required_bytes: required,
+            is_journal,
         }),
         data_disk: cluster.data_disk.map(encode_disk),
         journal_disk: cluster.journal_disk.map(encode_disk),
