@@ -38,6 +38,7 @@ mod security;
 mod start_history;
 pub mod stream;
 mod text;
+pub mod topic_settings;
 pub mod transaction;
 mod units;
 
