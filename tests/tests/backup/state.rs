@@ -76,6 +76,36 @@ fn finish(pieces: &[v1::RestorePartition]) -> Step {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_skips_damage_fences_a_running_plain_one() -> Result<()> {
+    let cluster = Cluster::start_with(one_node()).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(1)).await?;
+    let point = client.admin().begin_backup(&[], |_| ()).await?;
+    let saved = point.topics.iter().find(|it| it.name == TOPIC).expect("the topic is saved");
+    let copy = Step::Topic(v1::RestoreTopic {
+        record: saved.record.clone().into(),
+        name: "copy".into(),
+        ends: vec![0],
+        ..<_>::default()
+    });
+    let topic_id = step(&client, copy.clone()).await?.topics.remove(0).topic_id;
+
+    let salvage = v1::RestoreRequest {
+        backup: "b".into(),
+        losses: Some(1),
+        step: Some(copy),
+        ..<_>::default()
+    };
+    client.admin().restore_step(salvage).await?;
+
+    let piece = v1::RestorePartition { topic_id, ..<_>::default() };
+    for late in [finish(std::slice::from_ref(&piece)), Step::Partition(piece)] {
+        assert_eq!(code(step(&client, late).await), Some(ErrorCode::RestoreConflict));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_is_served_only_when_it_is_complete_and_has_its_positions() -> Result<()> {
     let (port, source) = (free_ports(1)?[0], Cluster::start_with(one_node()).await?);
     let old = source.client().await?;

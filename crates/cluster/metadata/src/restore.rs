@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::image::{Image, TopicRecord};
 use crate::policy::Policy;
-pub use crate::restoring::{RestoreRefusal, Restoring};
+pub use crate::restoring::{RestoreId, RestoreRefusal, Restoring};
 use crate::schemas::{SchemaRecord, SubjectRecord};
 use crate::topic_config::Setting;
 

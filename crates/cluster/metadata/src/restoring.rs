@@ -18,11 +18,23 @@ pub struct Restoring {
     pub losses: Option<u64>,
 }
 
+/// Identifies the restore that requests a step. The fields are those of [`Restoring`].
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreId<'a> {
+    pub backup: &'a str,
+    pub losses: Option<u64>,
+}
+
 impl Restoring {
+    #[must_use]
+    pub fn id(&self) -> RestoreId<'_> {
+        RestoreId { backup: &self.backup, losses: self.losses }
+    }
+
     /// Whether the restore `next` may continue this one. One that skips damaged data may continue a
     /// plain one, but not the reverse, because the plain one would not report what is missing.
     #[must_use]
-    pub fn admits(&self, next: &Self) -> bool {
+    pub fn admits(&self, next: RestoreId<'_>) -> bool {
         self.backup == next.backup && (self.losses.is_none() || self.losses == next.losses)
     }
 }

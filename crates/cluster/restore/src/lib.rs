@@ -12,7 +12,7 @@
 mod queued;
 mod restorer;
 
-pub use quipu_metadata::restore::Restoring;
+pub use quipu_metadata::restore::{RestoreId, Restoring};
 pub use restorer::{
     RestoreError, RestorePartition, RestoreTopic, Restored, Restorer, RestoringTopic,
 };

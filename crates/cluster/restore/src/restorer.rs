@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quipu_consensus::{COMMAND_BYTES_MAX, Full};
 use quipu_groups::{CommitPosition, Coordinator, GroupError, OnMembers};
 use quipu_metadata::lineage::Lineage;
-use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal, Restoring};
+use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreId, RestoreRefusal, Restoring};
 use quipu_metadata::{Image, InvalidConfig, MetadataError, TopicRecord, parse_settings};
 use quipu_node::error::{RETRY_LATER, RouteError};
 use quipu_node::name_rule::{RuleError, check_name};
@@ -130,14 +130,14 @@ struct Target {
 }
 
 impl Target {
-    fn find(known: &Known, backup: &str, partition: PartitionId) -> Result<Self, RouteError> {
+    fn find(known: &Known, id: RestoreId<'_>, partition: PartitionId) -> Result<Self, RouteError> {
         let route = known.locate(partition.topic, partition.index)?;
         let topic = route.topic.name.clone();
         let Some(mark) = &route.topic.restoring else {
             return Err(RestoreRefusal::Finished(topic).into());
         };
         match route.arrived_by {
-            Some(move_id) if mark.backup == backup => {
+            Some(move_id) if mark.admits(id) => {
                 Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, move_id })
             }
             _ => Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into()),
@@ -380,7 +380,7 @@ impl Restorer {
     /// Stores the next piece of a partition that this node leads.
     pub async fn restore_partition(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored, RestoreError> {
@@ -389,7 +389,7 @@ impl Restorer {
         } = request;
         let bytes = request.batches.len();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
-        let target = Target::find(&known, backup, partition)?;
+        let target = Target::find(&known, restore_id, partition)?;
         let shard = self.node.led_shard(target.route.shard)?;
 
         let mut batches = target.parse_batches(request.batches)?;
@@ -536,14 +536,14 @@ impl Restorer {
     /// Sets a group's positions in topics that are being restored.
     pub async fn restore_positions(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         group: &str,
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
         let known = self.confirmed_image(deadline).await?;
         for position in positions {
-            Target::find(&known, backup, position.partition)?;
+            Target::find(&known, restore_id, position.partition)?;
         }
         Ok(self.groups.set_offsets(group, positions, OnMembers::Fence, deadline).await?)
     }
@@ -551,7 +551,7 @@ impl Restorer {
     /// Opens these topics to clients, if all their partitions are complete.
     pub async fn finish(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
@@ -566,7 +566,7 @@ impl Restorer {
                 continue;
             }
             for (partition, _) in topic.placed() {
-                targets.push(Target::find(&known, backup, partition)?);
+                targets.push(Target::find(&known, restore_id, partition)?);
             }
         }
 
@@ -577,7 +577,7 @@ impl Restorer {
 
         let change = RestoreChange::Finish(topics.into_iter().collect());
         self.node.metadata.restore(change, deadline).await?;
-        tracing::info!(backup, "finished a restore");
+        tracing::info!(backup = restore_id.backup, "finished a restore");
         Ok(())
     }
 

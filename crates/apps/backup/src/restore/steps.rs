@@ -74,12 +74,10 @@ impl Steps {
         topic_in(self.admin.restore_step(request).await?)
     }
 
-    fn request(&self, mut step: Step) -> v1::RestoreRequest {
-        if let Step::Topic(topic) = &mut step {
-            topic.losses = self.losses;
-        }
+    fn request(&self, step: Step) -> v1::RestoreRequest {
         v1::RestoreRequest {
             backup: self.backup.clone(),
+            losses: self.losses,
             step: Some(step),
             ..v1::RestoreRequest::default()
         }

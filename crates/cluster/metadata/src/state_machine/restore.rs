@@ -112,7 +112,7 @@ fn place_topic(
             return Err(RestoreRefusal::Invalid(why).into());
         }
     };
-    if mark.is_whole_cluster && !cluster_marks(image).any(|earlier| earlier.admits(mark)) {
+    if mark.is_whole_cluster && !cluster_marks(image).any(|earlier| earlier.admits(mark.id())) {
         check_no_topics(image)?;
         if let Some((subject, _)) = image.schemas.all_versions().next() {
             return Err(RestoreRefusal::NotEmpty(format!("the subject {subject}")).into());
@@ -121,7 +121,7 @@ fn place_topic(
 
     if let Some(known) = image.topic(&topic.name) {
         if let Some(earlier) = &known.restoring
-            && earlier.admits(mark)
+            && earlier.admits(mark.id())
             && earlier.source == mark.source
             && earlier.is_whole_cluster == mark.is_whole_cluster
         {

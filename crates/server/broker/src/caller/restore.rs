@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use quipu_access::Action;
 use quipu_groups::CommitPosition;
-use quipu_restore::{RestoreError, RestorePartition, RestoreTopic, Restored, RestoringTopic};
+use quipu_restore::{
+    RestoreError, RestoreId, RestorePartition, RestoreTopic, Restored, RestoringTopic,
+};
 use quipu_runtime::Deadline;
 use quipu_types::TopicId;
 use serde::Deserialize;
@@ -70,36 +72,40 @@ impl Caller {
     /// [`Self::restore_topic`] has written one for the whole topic.
     pub async fn restore_partition(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored> {
-        let restoring = self.broker().restorer().restore_partition(backup, request, deadline);
+        let restoring = self.broker().restorer().restore_partition(restore_id, request, deadline);
         self.guard(Action::Govern, CLUSTER, restoring).await
     }
 
     /// Sets positions in topics that are being restored. The group's members rejoin.
     pub async fn restore_positions(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         group: &str,
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<()> {
-        let call = restore_call(backup, &format!("{} positions of group {group}", positions.len()));
+        let call = restore_call(
+            restore_id.backup,
+            &format!("{} positions of group {group}", positions.len()),
+        );
         let restorer = self.broker().restorer();
-        self.guard_audited(call, restorer.restore_positions(backup, group, positions, deadline))
+        self.guard_audited(call, restorer.restore_positions(restore_id, group, positions, deadline))
             .await
     }
 
     /// Opens these topics to clients, all at once, if all their partitions are complete.
     pub async fn finish_restore(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<()> {
-        let call = restore_call(backup, &format!("finish {} topics", topics.len()));
-        self.guard_audited(call, self.broker().restorer().finish(backup, topics, deadline)).await
+        let call = restore_call(restore_id.backup, &format!("finish {} topics", topics.len()));
+        self.guard_audited(call, self.broker().restorer().finish(restore_id, topics, deadline))
+            .await
     }
 }

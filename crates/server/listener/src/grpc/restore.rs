@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_proto::v1;
 use quipu_proto::v1::restore_request::Step;
-use quipu_restore::{RestorePartition, RestoreTopic, RestoringTopic};
+use quipu_restore::{RestoreId, RestorePartition, RestoreTopic, RestoringTopic};
 use quipu_types::{LeaderEpoch, Offset, PartitionId};
 
 use super::call::{Call, Handled};
@@ -24,6 +24,7 @@ pub(super) async fn handle(
     let deadline = call.deadline;
     let backup = request.backup.as_str();
     validate::at_most(backup.len(), BACKUP_NAME_BYTES_MAX, "backup")?;
+    let restore_id = RestoreId { backup, losses: request.losses };
 
     let mut response = v1::RestoreResponse::default();
     match request.step.ok_or_else(|| Refusal::malformed("step", "it must be set"))? {
@@ -31,7 +32,7 @@ pub(super) async fn handle(
             let topics = caller.restoring_topics(deadline).await?;
             response.topics = topics.into_iter().map(encode_topic).collect();
         }
-        Step::Topic(v1::RestoreTopic { record, name, is_whole_cluster, config, ends, losses }) => {
+        Step::Topic(v1::RestoreTopic { record, name, is_whole_cluster, config, ends }) => {
             let is_validate_only = request.validate_only;
             let command = RestoreTopic {
                 record,
@@ -39,7 +40,7 @@ pub(super) async fn handle(
                 is_whole_cluster,
                 config,
                 ends,
-                losses,
+                losses: restore_id.losses,
                 is_validate_only,
             };
             if let Some(topic) = caller.restore_topic(backup, command, deadline).await? {
@@ -66,13 +67,13 @@ pub(super) async fn handle(
                 offset_gap: step.offset_gap,
                 is_pipelined: step.is_pipelined,
             };
-            let restored = caller.restore_partition(backup, piece, deadline).await?;
+            let restored = caller.restore_partition(restore_id, piece, deadline).await?;
             response.end = restored.end.get();
             response.is_complete = restored.is_complete;
         }
         Step::Positions(step) => {
             let positions = groups::parse_positions(&step.offsets)?;
-            caller.restore_positions(backup, &step.group, &positions, deadline).await?;
+            caller.restore_positions(restore_id, &step.group, &positions, deadline).await?;
         }
         Step::Finish(step) => {
             let topics = step
@@ -80,7 +81,7 @@ pub(super) async fn handle(
                 .into_iter()
                 .map(|id| validate::topic_id(&id, || "finish.topic_ids".to_owned()))
                 .collect::<Result<_, _>>()?;
-            caller.finish_restore(backup, topics, deadline).await?;
+            caller.finish_restore(restore_id, topics, deadline).await?;
         }
     }
 
