@@ -3,12 +3,17 @@
 //! A message that waits for a retry holds the position, so the next owner receives all later
 //! messages again. The offsets are therefore stored with the position, as the word `dead=7+2,3+1`.
 //! Each run has its distance from the end of the previous run, and its length: here 7, 8 and 12.
+//!
+//! After a recovery or a restore, an offset may belong to another event, and a dead letter may be
+//! lost. So the offsets count only together with the word from [`scope`].
 
 use std::collections::BTreeSet;
 
+use quipu_types::TopicId;
+
 const PREFIX: &str = "dead=";
-/// No run is added to a text of this size. The crash notes need the rest of a position's metadata.
-const TEXT_BYTES_MAX: usize = 1_500;
+/// No run is added to a text of this size. The scope and the crash notes need the rest.
+const TEXT_BYTES_MAX: usize = 1_400;
 /// Bounds the memory for a stored text, which any client can write.
 const PARSED_MAX: usize = 32_768;
 
@@ -23,14 +28,32 @@ pub(super) struct Letters {
 /// What one commit stores.
 #[derive(Clone, Debug)]
 pub(super) struct LetterNote {
-    /// It follows the crash notes, and is empty or starts with a space.
-    pub(super) text: String,
+    runs: String,
     version: u64,
 }
 
+impl LetterNote {
+    /// It follows the crash notes, and is empty or starts with a space.
+    pub(super) fn text(&self, scope: impl FnOnce() -> String) -> String {
+        if self.runs.is_empty() {
+            return String::new();
+        }
+        format!("{} {}", self.runs, scope())
+    }
+}
+
+/// A recovery changes the cluster's id, a restore the topic's id, and a reset the position.
+pub(super) fn scope(cluster_id: &str, topic: TopicId, position: u64) -> String {
+    format!("in={cluster_id}/{topic}@{position}")
+}
+
 impl Letters {
-    /// Parses the metadata of a position. Other text yields no offsets.
-    pub(super) fn parse(metadata: &str) -> Self {
+    /// Parses the metadata of a position. Other text, or another scope, yields no offsets.
+    pub(super) fn parse(metadata: &str, scope: &str) -> Self {
+        if !metadata.split(' ').any(|word| word == scope) {
+            return Self::default();
+        }
+
         let runs = metadata.split(' ').find_map(|word| word.strip_prefix(PREFIX));
         Self { offsets: runs.and_then(parse_runs).unwrap_or_default(), ..Self::default() }
     }
@@ -60,7 +83,7 @@ impl Letters {
             text += &format!("{separator}{}+{}", run[0] - end, run.len());
             end = run[0] + run.len() as u64;
         }
-        LetterNote { text, version: self.version }
+        LetterNote { runs: text, version: self.version }
     }
 
     pub(super) fn record_commit(&mut self, position: u64, note: &LetterNote) {
@@ -90,17 +113,29 @@ mod tests {
     fn the_offsets_from_the_position_on_survive_a_round_trip() {
         let letters = Letters { offsets: [2, 7, 8, 12].into(), ..Letters::default() };
 
-        let text = letters.note(5).text;
+        let text = letters.note(5).text(|| "in=a".to_owned());
 
-        assert_eq!(text, " dead=7+2,3+1");
-        assert_eq!(Letters::parse(&text).offsets, BTreeSet::from([7, 8, 12]));
+        assert_eq!(text, " dead=7+2,3+1 in=a");
+        assert_eq!(Letters::parse(&text, "in=a").offsets, BTreeSet::from([7, 8, 12]));
+    }
+
+    #[test]
+    fn no_offset_survives_a_recovery_a_restore_or_a_reset() {
+        let [topic, restored] = [1, 2].map(|byte| TopicId::from_bytes([byte; 16]));
+        let letters = Letters { offsets: [70].into(), ..Letters::default() };
+
+        let text = letters.note(50).text(|| scope("a", topic, 50));
+
+        for other in [scope("b", topic, 50), scope("a", restored, 50), scope("a", topic, 5)] {
+            assert!(!Letters::parse(&text, &other).contains(70), "{other}");
+        }
     }
 
     #[test]
     fn text_and_memory_are_bounded() {
         let scattered = Letters { offsets: (0..9_000).step_by(2).collect(), ..Letters::default() };
 
-        assert!(scattered.note(0).text.len() < TEXT_BYTES_MAX + ",1+1".len());
-        assert_eq!(Letters::parse("dead=0+99999999999").offsets.len(), PARSED_MAX);
+        assert!(scattered.note(0).runs.len() < TEXT_BYTES_MAX + ",1+1".len());
+        assert_eq!(Letters::parse("dead=0+99999999999 in=a", "in=a").offsets.len(), PARSED_MAX);
     }
 }

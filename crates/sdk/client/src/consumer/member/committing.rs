@@ -13,8 +13,8 @@ use super::Member;
 use super::assignment::Assignment;
 use crate::backoff::IMMEDIATE_REDIRECTS_MAX;
 use crate::call::Target;
-use crate::consumer::Rebalance;
 use crate::consumer::table::{Commit, Dirty};
+use crate::consumer::{Rebalance, letters};
 use crate::error::AckError;
 use crate::position::NO_LEADER_EPOCH;
 use crate::shared::Shared;
@@ -170,13 +170,19 @@ impl Member {
         }
     }
 
+    fn commit_metadata(&self, commit: &Commit) -> String {
+        let view = self.client.view.load();
+        let scope = || letters::scope(&view.cluster_id, commit.id.topic, commit.position);
+        format!("{}{}", commit.crashes.text(), commit.letters.text(scope))
+    }
+
     pub(super) fn commit_request(&self, commits: &[Commit]) -> v1::CommitOffsetsRequest {
         let offsets = commits.iter().map(|commit| v1::CommitOffset {
             topic_id: commit.id.topic.to_bytes().to_vec().into(),
             partition: commit.id.index.get(),
             offset: commit.position,
             leader_epoch: NO_LEADER_EPOCH,
-            metadata: format!("{}{}", commit.crashes.text(), commit.letters.text),
+            metadata: self.commit_metadata(commit),
         });
         v1::CommitOffsetsRequest {
             group: self.config.group.to_string(),

@@ -12,7 +12,7 @@ use super::{LookupResults, NewlyAssigned};
 use crate::call::Target;
 use crate::cluster_view::Topic;
 use crate::consumer::config::{Config, StartAt};
-use crate::consumer::letters::Letters;
+use crate::consumer::letters::{self, Letters};
 use crate::consumer::table::Crashes;
 use crate::error::NoPosition;
 use crate::position::{End, Start};
@@ -342,7 +342,8 @@ async fn fetch_positions(
         let Some(topic) = TopicId::from_slice(&topic_id) else { continue };
         let id = PartitionId::new(topic, PartitionIndex::new(partition));
         let crashes = Crashes::parse(&metadata);
-        let letters = Letters::parse(&metadata);
+        let scope = letters::scope(&client.view.load().cluster_id, topic, offset);
+        let letters = Letters::parse(&metadata, &scope);
         positions.insert(id, Beginning { offset, committed: Some(offset), crashes, letters });
     }
     Ok(positions)
