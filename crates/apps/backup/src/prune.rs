@@ -202,9 +202,15 @@ impl<'a> Prune<'a> {
             return Ok(());
         }
 
-        let why = format!("{why}; older objects are kept until it expires or you delete it");
+        let why =
+            format!("{why}; objects that it may need are kept until it expires or you delete it");
         self.repository.report_ignored(folder, name, &why);
-        self.unused.data.retain(|_, object| object.modified > written);
+        if folder == Folder::Backups {
+            // In a copy of the location, a manifest can be older than its objects.
+            self.unused.data.clear();
+        } else {
+            self.unused.data.retain(|_, object| object.modified > written);
+        }
         self.unused.marks.clear();
         self.erasures.clear();
         Ok(())
