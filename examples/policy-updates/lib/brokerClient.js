@@ -73,6 +73,7 @@ function follow(path, handler, signal) {
   events.onmessage = event => deliver(JSON.parse(event.data), handler).catch(console.error)
   events.onerror = event => console.warn(`${path}: reconnecting: ${event.message ?? 'the stream has ended'}`)
   events.addEventListener('reset', event => console.warn(`${path}: events were missed: ${event.data}`))
+  events.addEventListener('skipped', event => console.warn(`${path}: events are undecodable: ${event.data}`))
   return ended.finally(() => events.close())
 }
 

@@ -253,6 +253,11 @@ async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> R
         ensure!(page["skipped"][0].to_string().contains("from offset 1,"), "{page}");
         let page = curl.send("POST", "/v1/groups/web/receive?topic=orders", "").await?.json(200)?;
         ensure!(page["undecodable"][0].to_string().contains("from offset 1,"), "{page}");
+        let stream = curl.read_until("/v1/topics/orders/events?from=start", "\"after\"").await?;
+        let report = stream.split("\n\n").find(|it| it.contains("event: skipped\ndata: ["));
+        let is_only_report =
+            |it: &str| it.contains("from offset 1,") && it.matches("\ndata: ").count() == 1;
+        ensure!(report.is_some_and(is_only_report), "{stream}");
     }
 
     // A worker records the offset ranges of the undecodable batches as dead letters.

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
 /// The URL of a node, and the arguments of every request to it.
@@ -57,6 +57,18 @@ impl Curl {
         let text = String::from_utf8_lossy(&output.stdout);
         let (head, body) = text.split_once("\r\n\r\n").context("no head")?;
         Ok(Response { request, status: head[9..12].parse()?, head: head.into(), body: body.into() })
+    }
+
+    /// Reads a stream up to the first line that contains `part`.
+    pub(crate) async fn read_until(&self, path: &str, part: &str) -> Result<String> {
+        let mut child = self.spawn(path)?;
+        let mut output = BufReader::new(child.stdout.take().context("no output")?);
+        let mut text = String::new();
+        while !text.contains(part) {
+            let bytes = output.read_line(&mut text).await?;
+            ensure!(bytes > 0, "no {part:?} in {text}");
+        }
+        Ok(text)
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Response> {

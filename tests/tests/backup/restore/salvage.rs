@@ -114,3 +114,38 @@ async fn a_backup_names_a_partition_without_a_leader_and_saves_the_rest() -> Res
     assert_eq!(client.admin().describe_topic("scratch").await?.partitions[0].log_start, Some(1));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: five nodes, and the command waits 40 s for a leader"]
+async fn a_backup_names_a_coordinator_without_a_leader_and_saves_the_rest() -> Result<()> {
+    let (mut source, target) = tokio::try_join!(cluster_of(5), cluster_of(1))?;
+    let (client, saver) = (source.client().await?, Operator::of(&source)?);
+    client.admin().create_topic(NewTopic::new("labs").partitions(1)).await?;
+    publish(&client, "labs", 0..2).await?;
+    create(&saver, "b").await?;
+
+    // Each shard is a coordinator. One loses its majority, but the topic and the metadata do not.
+    let hosts = client.admin().describe_topic("labs").await?.partitions.remove(0).replicas;
+    let shards = client.admin().describe_cluster().await?.shards;
+    let mut others = shards.into_iter().filter(|it| it.replicas.len() == 3);
+    let mut lost = others
+        .find(|it| it.replicas.iter().any(|node| !hosts.contains(node)))
+        .context("all shards have the same nodes")?;
+    lost.replicas.sort_by_key(|node| hosts.contains(node));
+    for node in &lost.replicas[..2] {
+        source.node(*node).kill()?;
+    }
+    publish(&client, "labs", 2..3).await?;
+
+    let missing = format!("shard {} (groups and transactions)", lost.shard);
+    let ended = expect(&saver, "backup create b --keep 0s", 7, &missing).await?;
+    ensure!(ended.stdout.contains("kept 2 backups"), "{ended:?}");
+    expect(&saver, "backup verify b", 1, "(groups and transactions)").await?;
+
+    let operator = Operator::of(&target)?;
+    let restore = format!("backup restore {} --yes", saver.home().join("b").display());
+    expect(&operator, &restore, 1, "(groups and transactions)").await?;
+    expect(&operator, &format!("{restore} --skip-damaged"), 7, "have no positions").await?;
+    assert_eq!(offsets(&target.client().await?, "labs").await?, [0, 1, 2]);
+    Ok(())
+}

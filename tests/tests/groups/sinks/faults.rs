@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use axum::http::{StatusCode, Uri};
 use quipu_client::framework::{ErasureCheck, Task, spawn_owned};
-use quipu_client::{Client, NewErasure, NewRecord, NewTopic, Start};
+use quipu_client::{Client, NewErasure, NewRecord, NewTopic, Start, TimestampMs, TopicChange};
 use quipu_testkit::{Cluster, ClusterOptions, read_all, signal, until};
 use quipu_worker::{Attempt, Nack, Worker};
 use serde_json::{Value, json};
@@ -72,7 +72,9 @@ struct Scene {
 
 impl Scene {
     async fn new(target: Target) -> Result<Self> {
-        let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
+        let mut options = ClusterOptions { nodes: 1, ..<_>::default() };
+        options.settings.push("storage.retention-interval=300ms".to_owned());
+        let cluster = Cluster::start_with(options).await?;
         let client = cluster.client().await?;
         for topic in ["a", "b", "c"] {
             client.admin().create_topic(NewTopic::new(topic).partitions(1)).await?;
@@ -245,6 +247,31 @@ async fn a_worker_drops_an_event_that_it_holds_only_if_it_is_erased_or_trimmed()
     }
 
     assert_eq!(scene.numbers("a.dlq").await?, [1]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_sink_delivers_an_event_that_it_holds_after_retention_has_deleted_it() -> Result<()> {
+    let scene = Scene::new(Target { is_busy: true, ..Target::default() }).await?;
+    let admin = scene.client.admin();
+    admin.alter_topic(TopicChange::new("a").set("retention-time", "unlimited")).await?;
+    let _sinks = scene.start(&[scene.sink("webhook")])?;
+    scene.logs("sink webhook: reading").await?;
+    let long_ago = TimestampMs::new(1_700_000_000_000);
+    scene.client.publish(NewRecord::new("a", "[0]").key("0").timestamp(long_ago)).await?;
+    scene.logs("sink webhook will retry").await?;
+
+    admin.alter_topic(TopicChange::new("a").set("retention-time", "2h")).await?;
+    until("retention", WAIT, async || {
+        ensure!(admin.describe_topic("a").await?.partitions[0].log_start == Some(1));
+        Ok(())
+    })
+    .await?;
+    tokio::time::sleep(ErasureCheck::RECENT).await;
+    scene.target.send_modify(|target| target.is_busy = false);
+
+    let mut target = scene.target.subscribe();
+    tokio::time::timeout(WAIT, target.wait_for(|it| it.posted == [0])).await??;
     Ok(())
 }
 
