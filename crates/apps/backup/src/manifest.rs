@@ -42,6 +42,9 @@ pub struct Manifest {
     pub erased: BTreeSet<ErasureId>,
     /// The transactions whose commit was decided, but had not reached all their partitions.
     pub committed_transactions: BTreeSet<TransactionKey>,
+    /// The shards with groups and transactions that had no leader at the backup point.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_coordinators: Vec<u32>,
     pub topics: Vec<Topic>,
 }
 
@@ -143,6 +146,9 @@ pub struct Object {
     pub newest: TimestampMs,
     /// The leader epoch and the checksum of the last batch, by which a later run recognises the log.
     pub last_batch: (LeaderEpoch, u32),
+    /// Whether any batch belongs to a transaction.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_transactions: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -205,10 +211,12 @@ impl Manifest {
         Ok(())
     }
 
-    /// The partitions that had no leader, each as `TOPIC/INDEX`.
-    pub fn missing_partitions(&self) -> Vec<String> {
+    /// The coordinators and the partitions that had no leader, the latter as `TOPIC/INDEX`.
+    pub fn missing_parts(&self) -> Vec<String> {
         let missing = self.partitions().filter(|(_, _, partition)| partition.is_missing);
-        missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index)).collect()
+        let partitions = missing.map(|(topic, id, _)| format!("{}/{}", topic.name, id.index));
+        let shards = self.missing_coordinators.iter();
+        shards.map(|id| format!("shard {id} (groups and transactions)")).chain(partitions).collect()
     }
 
     pub(crate) fn incomplete_topics(&self) -> BTreeSet<TopicId> {
@@ -280,14 +288,11 @@ impl Partition {
     }
 
     fn is_valid(&self) -> bool {
-        let is_hex = |text: &str, digits| {
-            text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        };
         let is_valid_object = |object: &Object| {
             object.start.max(self.log_start) < object.end
                 && object.end <= self.end
                 && object.bytes <= OBJECT_BYTES_MAX
-                && is_hex(&object.run, RUN_DIGITS)
+                && is_run(&object.run)
                 && is_hex(&object.sha256, SHA256_DIGITS)
         };
 
@@ -310,6 +315,19 @@ impl Object {
         // The stem is `START-END-RUN-SHA256`.
         stem.split('-').nth(2)
     }
+}
+
+pub(crate) fn new_run_id() -> String {
+    let (_, low_bits) = uuid::Uuid::new_v4().as_u64_pair();
+    format!("{low_bits:016x}")
+}
+
+pub(crate) fn is_run(text: &str) -> bool {
+    is_hex(text, RUN_DIGITS)
+}
+
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 mod as_base64 {

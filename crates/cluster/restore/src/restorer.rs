@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quipu_consensus::{COMMAND_BYTES_MAX, Full};
 use quipu_groups::{CommitPosition, Coordinator, GroupError, OnMembers};
 use quipu_metadata::lineage::Lineage;
-use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal, Restoring};
+use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreId, RestoreRefusal, Restoring};
 use quipu_metadata::{Image, InvalidConfig, MetadataError, TopicRecord, parse_settings};
 use quipu_node::error::{RETRY_LATER, RouteError};
 use quipu_node::name_rule::{RuleError, check_name};
@@ -41,6 +41,8 @@ pub struct RestoreTopic {
     pub config: BTreeMap<String, String>,
     /// The end offset of each partition in the backup.
     pub ends: Vec<u64>,
+    /// See [`Restoring::losses`].
+    pub losses: Option<u64>,
     pub is_validate_only: bool,
 }
 
@@ -128,14 +130,14 @@ struct Target {
 }
 
 impl Target {
-    fn find(known: &Known, backup: &str, partition: PartitionId) -> Result<Self, RouteError> {
+    fn find(known: &Known, id: RestoreId<'_>, partition: PartitionId) -> Result<Self, RouteError> {
         let route = known.locate(partition.topic, partition.index)?;
         let topic = route.topic.name.clone();
         let Some(mark) = &route.topic.restoring else {
             return Err(RestoreRefusal::Finished(topic).into());
         };
         match route.arrived_by {
-            Some(move_id) if mark.admits(backup) => {
+            Some(move_id) if mark.admits(id) => {
                 Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, move_id })
             }
             _ => Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into()),
@@ -318,7 +320,7 @@ impl Restorer {
         request: RestoreTopic,
         deadline: Deadline,
     ) -> Result<Option<RestoringTopic>, RestoreError> {
-        let RestoreTopic { name, is_whole_cluster, ends, .. } = request;
+        let RestoreTopic { name, is_whole_cluster, ends, losses, .. } = request;
         let mut record: Box<TopicRecord> = restore::decode(&request.record)?;
         let partitions = record.partitions.len();
         let given = ends.len();
@@ -339,7 +341,7 @@ impl Restorer {
 
         let source = record.id;
         record.id = TopicId::new(uuid::Uuid::new_v4());
-        let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
+        let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster, losses };
         let lineage = Lineage::new(self.node.cluster_time(), record.lineage.as_deref(), ends);
         record.restoring = Some(Arc::new(mark));
         record.lineage = Some(Arc::new(lineage));
@@ -378,7 +380,7 @@ impl Restorer {
     /// Stores the next piece of a partition that this node leads.
     pub async fn restore_partition(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored, RestoreError> {
@@ -387,7 +389,7 @@ impl Restorer {
         } = request;
         let bytes = request.batches.len();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
-        let target = Target::find(&known, backup, partition)?;
+        let target = Target::find(&known, restore_id, partition)?;
         let shard = self.node.led_shard(target.route.shard)?;
 
         let mut batches = target.parse_batches(request.batches)?;
@@ -534,14 +536,14 @@ impl Restorer {
     /// Sets a group's positions in topics that are being restored.
     pub async fn restore_positions(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         group: &str,
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
         let known = self.confirmed_image(deadline).await?;
         for position in positions {
-            Target::find(&known, backup, position.partition)?;
+            Target::find(&known, restore_id, position.partition)?;
         }
         Ok(self.groups.set_offsets(group, positions, OnMembers::Fence, deadline).await?)
     }
@@ -549,7 +551,7 @@ impl Restorer {
     /// Opens these topics to clients, if all their partitions are complete.
     pub async fn finish(
         &self,
-        backup: &str,
+        restore_id: RestoreId<'_>,
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
@@ -564,7 +566,7 @@ impl Restorer {
                 continue;
             }
             for (partition, _) in topic.placed() {
-                targets.push(Target::find(&known, backup, partition)?);
+                targets.push(Target::find(&known, restore_id, partition)?);
             }
         }
 
@@ -575,7 +577,7 @@ impl Restorer {
 
         let change = RestoreChange::Finish(topics.into_iter().collect());
         self.node.metadata.restore(change, deadline).await?;
-        tracing::info!(backup, "finished a restore");
+        tracing::info!(backup = restore_id.backup, "finished a restore");
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use quipu_types::{ErrorCode, TimestampMs, TopicName, abridged, print_duration};
 
 use super::error::RestoreError;
 use super::retention::{Retention, expired_percent};
-use super::steps::{CALLS_MAX, LOSSES, Steps};
+use super::steps::{CALLS_MAX, Steps};
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{ErasureId, Manifest, Partition, Schema, Topic};
 use crate::repository::{Repository, time_text};
@@ -129,6 +129,7 @@ impl Plan {
             return Err(RestoreError::Level { backup, cluster });
         }
 
+        let warnings = coordinator_warnings(&manifest);
         repository.end_transactions(&mut manifest)?;
         let losses = find_losses(&repository, &mut manifest, &request, observer).await?;
         let (erasures, lost_erasures) =
@@ -144,7 +145,7 @@ impl Plan {
 
         let is_resumed = unfinished_backup == Some(manifest.taken_at);
         if is_resumed && let Some(mark) = mark {
-            check_continuation(&mark.backup, &steps.backup, &request.scope)?;
+            check_continuation(mark, &steps, &request.scope)?;
         }
 
         let mut plan = Self {
@@ -157,7 +158,7 @@ impl Plan {
             erasures,
             lost_erasures,
             losses,
-            warnings: Vec::new(),
+            warnings,
             steps,
             manifest,
             request,
@@ -286,11 +287,10 @@ impl Plan {
     }
 
     fn warn_about_losses(&mut self) {
-        if self.losses.is_empty() {
-            return;
+        if self.losses.iter().any(|loss| loss.may_split_transactions) {
+            let warning = "a committed transaction with missing events keeps its other events";
+            self.warnings.push(warning.to_owned());
         }
-        self.warnings
-            .push("a committed transaction with missing events keeps its other events".to_owned());
         for PlannedTopic { saved, name, .. } in &self.topics {
             if self.losses.iter().any(|loss| loss.topic == saved.name) {
                 self.warnings.extend(
@@ -482,6 +482,18 @@ impl PlannedTopic {
     }
 }
 
+fn coordinator_warnings(manifest: &Manifest) -> Vec<String> {
+    let mut warnings = Vec::from_iter(manifest.transactions_in_doubt());
+    if !manifest.missing_coordinators.is_empty() {
+        warnings.push(format!(
+            "the groups of {} have no positions, so they start like new groups and can skip events; \
+             set the positions of those that `quipu group list` lacks before you start them",
+            quipu_types::named("shard", &manifest.missing_coordinators)
+        ));
+    }
+    warnings
+}
+
 /// Fails at the first loss, unless the request accepts losses.
 async fn find_losses(
     repository: &Repository,
@@ -490,8 +502,7 @@ async fn find_losses(
     observer: &dyn Observer,
 ) -> Result<Vec<Loss>> {
     if request.skips_damaged {
-        let damages = repository.verify_contents(manifest, observer).await?;
-        return repository.salvage(manifest, &damages).await;
+        return repository.skip_damaged(manifest, observer).await;
     }
 
     manifest.check_none_missing()?;
@@ -501,13 +512,17 @@ async fn find_losses(
     }
 }
 
-/// Compares the name of an unfinished restore with that of the run that would continue it.
-fn check_continuation(begun: &str, planned: &str, scope: &Scope) -> Result<(), RestoreError> {
+/// Compares an unfinished restore with the run that would continue it.
+fn check_continuation(
+    begun: &v1::RestoringTopic,
+    planned: &Steps,
+    scope: &Scope,
+) -> Result<(), RestoreError> {
     let remedy = scope.how_to_abandon();
-    if begun.split(LOSSES).next() != planned.split(LOSSES).next() {
+    if begun.backup != planned.backup {
         return Err(RestoreError::ErasedMeanwhile { remedy });
     }
-    if begun.contains(LOSSES) && begun != planned {
+    if begun.losses.is_some() && begun.losses != planned.losses {
         return Err(RestoreError::DamageChanged { remedy });
     }
     Ok(())

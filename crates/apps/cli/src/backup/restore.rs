@@ -55,15 +55,25 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
 }
 
 fn check_complete(plan: &Plan, is_dry_run: bool) -> Result<()> {
-    if plan.losses.is_empty() && plan.lost_erasures.is_empty() {
-        return Ok(());
-    }
-    let outcome = if is_dry_run { "would finish" } else { "has finished" };
     let mut places =
         Vec::from_iter(plan.lost_erasures.iter().map(|url| format!("the erasure {url}")));
     places.extend(plan.losses.iter().map(place_of));
+    for shard in &plan.manifest.missing_coordinators {
+        places.push(format!("the groups and transactions of shard {shard}"));
+    }
+    if places.is_empty() {
+        return Ok(());
+    }
+
+    let outcome = if is_dry_run { "would finish" } else { "has finished" };
     let places = quipu_types::abridged(places);
     Err(Failure::with_code(INCOMPLETE, format!("the restore {outcome} without {places}")))
+}
+
+pub(crate) fn note_losses(losses: &[Loss]) {
+    for loss in losses {
+        output::note(&format!("missing: {}, because {}", place_of(loss), loss.cause));
+    }
 }
 
 fn place_of(Loss { topic, partition, offsets, .. }: &Loss) -> String {
@@ -207,9 +217,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         output::note(&format!("with an offset gap of {gap} after each partition"));
     }
 
-    for loss in &plan.losses {
-        output::note(&format!("missing: {}, because {}", place_of(loss), loss.cause));
-    }
+    note_losses(&plan.losses);
     for warning in &plan.warnings {
         output::note(&format!("warning: {warning}"));
     }
@@ -275,13 +283,23 @@ fn print_result(plan: &Plan, summary: &str) -> Result<()> {
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");
     }
-    output::note(match plan.request.scope {
-        Scope::Cluster => {
-            "repeat the erasures since the newest backup, and the changes of access since this one"
-        }
-        Scope::Topic { .. } => "repeat the erasures since the newest backup",
-    });
+    output::note(&what_to_repeat(plan));
     Ok(())
+}
+
+fn what_to_repeat(plan: &Plan) -> String {
+    let mut text = "repeat the erasures since the newest backup".to_owned();
+    if !plan.erasures.is_empty() {
+        // A number alone is ambiguous, because a later cluster can save its erasures here too.
+        let ids = BTreeSet::from_iter(plan.erasures.iter().map(|it| (it.started, it.id)));
+        let names = ids.into_iter().rev().map(|(started, id)| format!("{id} of {}", time(started)));
+        let applied = quipu_types::named("erasure", names);
+        text.push_str(&format!(" (except {applied}, which this restore has applied)"));
+    }
+    if plan.request.scope == Scope::Cluster {
+        text.push_str(", and the changes of access since this one");
+    }
+    text
 }
 
 fn document(plan: &Plan, dry_run: bool) -> Value {
@@ -308,6 +326,7 @@ fn document(plan: &Plan, dry_run: bool) -> Value {
         "bytes": plan.bytes(),
         "topics": Vec::from_iter(topics),
         "missing": plan.losses,
+        "missing_coordinators": plan.manifest.missing_coordinators,
         "warnings": plan.warnings,
         "offset_gap": plan.offset_gap,
         "resumed": plan.is_resumed,
