@@ -193,7 +193,7 @@ async fn within<T, E: Into<anyhow::Error>>(
 /// line.
 async fn pipe(servers: &str, first: u64) -> Result<()> {
     let mut quipu = Command::new(quipu_testkit::quipu_binary()?);
-    quipu.args(["--servers", servers, "pub", TOPIC]);
+    quipu.args(["--servers", servers, "pub", TOPIC, "--no-encode"]);
     quipu.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut quipu = quipu.spawn()?;
     let mut lines = quipu.stdin.take().context("standard input is not a pipe")?;

@@ -18,13 +18,13 @@ use quipu_client::{
 use quipu_events::{HANDLED_BY, add_envelope};
 use quipu_insight::decode::Decoder;
 use quipu_insight::document::Draft;
-use quipu_insight::encode::{EncodeError, Encoder, OPTIONAL_SCHEMA_TIMEOUT};
+use quipu_insight::encode::{EncodeError, Encoder};
 use quipu_types::queue::TYPE_HEADER;
 use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
 use crate::args::{Format, Global, PubArgs};
-use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, code_of};
+use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE, code_of};
 use crate::{connect, output};
 
 mod account;
@@ -35,6 +35,9 @@ mod queued;
 use account::LineOutcomes;
 use lines::{Chunk, Lines};
 use queued::Delay;
+
+/// How long to wait for the schema of a topic. It outlasts a change of the leader.
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of deliveries in flight when many events are published.
 const DELIVERIES_IN_FLIGHT: usize = 20_000;
@@ -206,15 +209,16 @@ impl Template {
         headers.extend_from_slice(&self.headers);
 
         self.encoder =
-            Encoder::choose(&Decoder::new(client), &self.topic, &headers, OPTIONAL_SCHEMA_TIMEOUT)
+            Encoder::choose(&Decoder::new(client), &self.topic, &headers, SCHEMA_TIMEOUT)
                 .await
                 .map_err(with_exit_code)?;
         if self.encoder.is_unconfirmed() {
-            output::note(&format!(
-                "warning: the cluster did not say in time whether {} has a schema, which can happen \
-                 just after a node fails; the events are published exactly as you gave them",
+            let message = format!(
+                "nothing was published, because the cluster does not say whether {} has a schema: \
+                 retry, run `quipu doctor`, or pass --no-encode to send the bytes as they are",
                 self.topic
-            ));
+            );
+            return Err(Failure::with_code(UNAVAILABLE, message));
         }
         Ok(())
     }

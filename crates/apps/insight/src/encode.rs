@@ -13,7 +13,7 @@ use crate::compiler::Compiled;
 use crate::decode::Decoder;
 use crate::document::Draft;
 use crate::named::{DATA_SCHEMA, Named, header, is_document};
-pub use crate::subjects::{EncodeError, OPTIONAL_SCHEMA_TIMEOUT};
+pub use crate::subjects::EncodeError;
 
 /// The schemas for events of one topic and type. The default encoder changes nothing.
 #[derive(Clone, Default)]

@@ -13,9 +13,9 @@ use crate::named::text;
 
 /// How long a new version or a changed setting may go unnoticed.
 const CHOICE_LIFETIME: Duration = Duration::from_secs(5);
-/// How long a publisher waits for the registry if the topic does not validate its events. The wait
-/// is short, because that topic accepts events even while the metadata group has no leader.
-pub const OPTIONAL_SCHEMA_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a publisher waits for the registry before it keeps its earlier choice. The wait is
+/// short, because a topic without validation accepts events while the metadata group has no leader.
+const OPTIONAL_SCHEMA_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why an event cannot be encoded. Nothing was published.
 #[derive(Clone, Debug, thiserror::Error)]
