@@ -105,7 +105,7 @@ async fn a_trace_equals_the_known_tree() -> Result<()> {
     let found = operator.run(&["find", "--id", first.as_str()]).await?.good()?.stdout;
     assert!(found.contains("C-991") && !found.contains("RiskScored"), "{found}");
     let cut = operator.run(&["trace", "C-991", "--count", "2", "-o", "json"]).await?;
-    assert_eq!((cut.code, &cut.json()?["stopped"]), (Some(1), &json!("limit")));
+    assert_eq!((cut.code, &cut.json()?["stopped"]), (Some(0), &json!("limit")));
     assert_eq!(operator.run(&["trace", "C-993"]).await?.code, Some(3));
     for service in services {
         service.stop().await?;

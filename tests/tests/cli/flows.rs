@@ -97,8 +97,7 @@ impl Users {
 
 async fn check_pages(users: &Users) -> Result<()> {
     let list = "support flow list order -n 2 -o raw";
-    let first = users.run(list).await?;
-    ensure!(first.code == Some(7), "{first:?}");
+    let first = users.run(list).await?.good()?;
     let (_, cursor) = first.stderr.split_once("--cursor ").context("no cursor")?;
     let second = users.run(&format!("{list} --cursor {cursor}")).await?.good()?;
     assert_eq!([first.stdout, second.stdout], ["order/b1\norder/a2\n", "order/a1\n"]);

@@ -215,7 +215,8 @@ async fn readers_see_only_committed_records_and_an_operators_abort_releases_them
     // An offset behind the open transaction is a valid position, unlike one above the end.
     for (offset, is_valid) in [("9", true), ("10", false)] {
         let read = operator.run(&["sub", TOPIC, "--from", offset, "--until", "end"]).await?;
-        ensure!((read.code == Some(0)) == is_valid && read.stdout.is_empty(), "{read:?}");
+        let code = if is_valid { 7 } else { 1 };
+        ensure!(read.code == Some(code) && read.stdout.is_empty(), "{read:?}");
         let page = http(&cluster, "GET", &format!("topics/fees/records?from={offset}")).await?;
         ensure!((page["records"] == json!([])) == is_valid, "{page}");
     }

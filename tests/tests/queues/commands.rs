@@ -115,7 +115,7 @@ async fn records_are_listed_dropped_run_and_purged() -> Result<()> {
 
     for (line, code, text) in [
         ("queue records $Q --state delayed -o raw", 0, "0@3\n0@4\n"),
-        ("queue records $Q -n 1", 7, "more records match, from 0@1 on"),
+        ("queue records $Q -n 1", 0, "more records match, from 0@1 on"),
         ("queue records $Q 0@3 -o json", 0, "\"key\": \"north\""),
         ("queue drop $Q --yes", 2, "select records"),
         ("queue drop $Q 0@9..1 --yes", 2, "reversed"),

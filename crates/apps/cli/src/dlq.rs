@@ -14,6 +14,7 @@ use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::output::optional;
 use crate::subscribe::{self, Printer};
+use crate::transaction::note_hidden_records;
 use crate::{connect, output, start_point};
 
 mod readers;
@@ -38,7 +39,11 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
         match verb {
             DlqVerb::List => list(global, &dead_letters).await,
             DlqVerb::Show(args) => {
-                show_each(global, &printer, &dead_letters, &Selection::new(args)?).await.map(drop)
+                let selection = Selection::new(args)?;
+                let hidden = Box::pin(note_hidden_records(&client, &selection.topic, &[])).await;
+                let count = show_each(global, &printer, &dead_letters, &selection).await?;
+                let wants_more = count < selection.count && selection.locations.is_empty();
+                if wants_more { hidden.check(quipu_client::End::Latest) } else { Ok(()) }
             }
             DlqVerb::Redrive { letters, sources, to_topic, group, for_all, again, dry_run } => {
                 let dead_letters = dead_letters.sources(sources);

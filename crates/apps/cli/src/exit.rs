@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use quipu_client::TransportErrorKind;
 use quipu_types::{Effect, ErrorCode};
 
-use crate::args::Global;
+use crate::args::{Global, ListPage};
 use crate::output;
 
 /// A failure with its exit code.
@@ -55,10 +55,18 @@ impl Failure {
     }
 }
 
-/// Fails unless a list has ended, and explains how to continue it.
-pub(crate) fn check_last_page(cursor: Option<&str>) -> anyhow::Result<()> {
+/// Reports that `-n` has cut a list. That is a failure only if the user did not choose the limit.
+pub(crate) fn cut_by_limit(is_explicit: bool, why: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(is_explicit, Failure::incomplete(why));
+    output::note(why);
+    Ok(())
+}
+
+/// Explains how to continue a list, unless it has ended.
+pub(crate) fn check_last_page(page: &ListPage, cursor: Option<&str>) -> anyhow::Result<()> {
     let Some(cursor) = cursor else { return Ok(()) };
-    Err(Failure::incomplete(&format!("raise -n, or continue with --cursor {cursor}")))
+    let why = format!("there may be more: raise -n, or continue with --cursor {cursor}");
+    cut_by_limit(page.count.is_some(), &why)
 }
 
 /// Prints the error and returns its exit code.

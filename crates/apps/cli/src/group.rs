@@ -89,6 +89,9 @@ fn list(global: &Global, groups: &[Group]) -> anyhow::Result<()> {
 }
 
 fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
+    if let Err(unknown) = check_lags(std::slice::from_ref(group)) {
+        output::note(&format!("warning: {unknown}"));
+    }
     if global.output == Format::Json {
         return output::json(group);
     }

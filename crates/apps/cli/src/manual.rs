@@ -87,8 +87,8 @@ const INTRODUCTION: &str = "\
 - A `DURATION` is written as `30s`, `2m` or `90d`, and a `SIZE` as `64KiB`.
 - `--from` and `--until` of the commands that read events take a `POSITION` in each partition. `--since` takes a `TIME`.
 - The exit codes are 0 (success), 1 (failure), 2 (usage error), 3 (not found), 4 (denied), 5 (unavailable), 6 (conflict) and 7 (incomplete).
-- A list, a count or a search that lacks something prints what it has, says why on standard error, and does not exit with 0. The cause may be its limit `-n`, a node that does not respond, or an open transaction.
-- A list has only what you may see. In a description, a figure that is unknown is `null` in JSON.
+- A list, a count or a search that lacks something prints what it has, says why on standard error, and does not exit with 0. The cause may be the default of `-n`, a node that does not respond, or an open transaction. A list that ends at the `-n` that you gave exits with 0.
+- A list has only what you may see. In a description and in `topic list`, a figure that is unknown is `null` in JSON.
 
 | Task | Commands |
 |---|---|

@@ -37,7 +37,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
             TopicVerb::List => list(global, &admin).await,
             TopicVerb::Describe { name } => {
-                describe(global, &admin, admin.describe_topic(&name).await?).await?;
+                describe_by_name(global, &admin, &name).await?;
                 if global.output != Format::Table {
                     return Ok(());
                 }
@@ -273,6 +273,7 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let mut topics = admin.list_topics().await?;
     if global.output != Format::Raw {
         leaders::complete_topics(admin, &mut topics).await;
+        warn_of_unknown_figures(&topics);
     }
 
     let has_tickets = topics.iter().any(|topic| topic.approval.is_some());
@@ -319,12 +320,38 @@ async fn describe(
     admin: &Admin,
     mut topic: TopicDescription,
 ) -> anyhow::Result<()> {
+    if global.output != Format::Raw {
+        leaders::complete_topics(admin, std::slice::from_mut(&mut topic)).await;
+    }
+    print_description(global, &topic)
+}
+
+/// Unlike [`describe`], which also shows partitions that are only just starting, it warns.
+async fn describe_by_name(global: &Global, admin: &Admin, name: &str) -> anyhow::Result<()> {
+    let mut topics = [admin.describe_topic(name).await?];
+    if global.output != Format::Raw {
+        leaders::complete_topics(admin, &mut topics).await;
+        warn_of_unknown_figures(&topics);
+    }
+    print_description(global, &topics[0])
+}
+
+fn warn_of_unknown_figures(topics: &[TopicDescription]) {
+    let partial =
+        topics.iter().filter(|topic| topic.partitions.iter().any(|it| it.size_bytes.is_none()));
+    let names = Vec::from_iter(partial.map(|topic| &topic.name));
+    if !names.is_empty() {
+        let topics = named("topic", names);
+        output::note(&format!("warning: no leader has reported some partitions of {topics}"));
+    }
+}
+
+fn print_description(global: &Global, topic: &TopicDescription) -> anyhow::Result<()> {
     if global.output == Format::Raw {
         return output::line(&topic.name);
     }
-    leaders::complete_topics(admin, std::slice::from_mut(&mut topic)).await;
     if global.output == Format::Json {
-        return output::json(&topic);
+        return output::json(topic);
     }
 
     output::line(&format!(
@@ -334,7 +361,7 @@ async fn describe(
     if let Some(backup) = &topic.restoring {
         output::line(&format!("not served until its restore from backup {backup} has finished"))?;
     }
-    if let Some(line) = approval::line(&topic) {
+    if let Some(line) = approval::line(topic) {
         output::line(&line)?;
     }
     if topic.is_store() {

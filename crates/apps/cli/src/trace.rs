@@ -28,7 +28,8 @@ pub fn find(global: &Global, args: FindArgs) -> anyhow::Result<()> {
 fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow::Result<()> {
     let since = start_point::since(&args.since, framework::wall())?;
     let timeout = start_point::duration(&args.timeout)?;
-    let query = Query { key, since, topics: args.topics, limit: usize::try_from(args.count)? };
+    let limit = usize::try_from(args.count.unwrap_or(1_000))?;
+    let query = Query { key, since, topics: args.topics, limit };
     let builder = context::target(global)?.builder(connect::SERVICE).request_timeout(timeout);
 
     let findings = RefCell::new(Findings::default());
@@ -42,7 +43,7 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
             }
         }
     })?;
-    show::report(global, &query, &Report::new(&query, findings.into_inner()))
+    show::report(global, &query, &Report::new(&query, findings.into_inner()), args.count.is_some())
 }
 
 /// Finds only the events, without the positions of groups.

@@ -84,13 +84,20 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 }
 
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
-/// [`note_delays`], it needs no permission on the transaction. A failed lookup only omits the note.
+/// [`note_delays`], it needs no permission on the transaction.
 pub(crate) async fn note_hidden_records(
     client: &Client,
     topic: &str,
     partitions: &[u32],
 ) -> Hidden {
-    let hidden_offsets = extent::hidden_offsets(client, topic, partitions).await.unwrap_or(0);
+    let lookup = extent::hidden_offsets(client, topic, partitions).await;
+    if lookup.as_ref().is_err_and(quipu_client::Error::is_unavailable) {
+        output::note(&format!(
+            "warning: cannot find out whether an open transaction hides records of {topic}"
+        ));
+    }
+
+    let hidden_offsets = lookup.unwrap_or(0);
     if hidden_offsets > 0 {
         output::note(&format!(
             "note: an open transaction hides the last {} of {topic}, which may include acknowledged \

@@ -54,10 +54,10 @@ pub struct AuditPeriod {
 /// `quipu audit tail`.
 #[derive(Debug, Args)]
 pub struct AuditTailArgs {
-    /// How many of the most recent matching records to print; at most 100,000.
-    #[arg(long, short = 'n', default_value_t = 50, value_name = "N")]
+    /// How many of the most recent matching records to print; 50 by default, at most 100,000.
+    #[arg(long, short = 'n', value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(..=100_000))]
-    pub count: u32,
+    pub count: Option<u32>,
     /// Continue with new records as they arrive.
     #[arg(long, conflicts_with_all = ["file", "until"])]
     pub follow: bool,

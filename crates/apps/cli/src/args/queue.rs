@@ -68,9 +68,9 @@ pub enum QueueVerb {
     Records {
         #[command(flatten)]
         records: QueueRecords,
-        /// Stop after this many records.
-        #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
-        count: usize,
+        /// Stop after this many records; 100 by default.
+        #[arg(long, short = 'n', value_name = "N")]
+        count: Option<usize>,
     },
     /// Removes records from a queue without handling them. They stay in the topic.
     ///

@@ -104,12 +104,18 @@ fn phase(text: &str) -> Result<Phase, &'static str> {
 /// One page of a list of streams or instances.
 #[derive(Debug, Args)]
 pub struct ListPage {
-    /// List at most this many.
-    #[arg(short = 'n', long, default_value = "100", value_name = "N")]
-    pub count: NonZeroUsize,
+    /// List at most this many; 100 by default.
+    #[arg(short = 'n', long, value_name = "N")]
+    pub count: Option<NonZeroUsize>,
     /// Continue the list that printed this cursor. Pass the same filters.
     #[arg(long, allow_hyphen_values = true)]
     pub cursor: Option<String>,
+}
+
+impl ListPage {
+    pub(crate) fn limit(&self) -> usize {
+        self.count.map_or(100, NonZeroUsize::get)
+    }
 }
 
 /// `quipu stream append`.

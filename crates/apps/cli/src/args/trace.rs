@@ -33,10 +33,10 @@ pub struct SearchArgs {
     /// Only this topic, with the dead letters of its events; may be repeated. Default: all topics.
     #[arg(long = "topic", value_name = "TOPIC", value_delimiter = ',')]
     pub topics: Vec<String>,
-    /// Stop if more than this many records match; at most 100,000.
-    #[arg(short = 'n', long, default_value_t = 1_000, value_name = "N")]
+    /// Stop if more than this many records match; 1,000 by default, at most 100,000.
+    #[arg(short = 'n', long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub count: u32,
+    pub count: Option<u32>,
     /// How long to wait for the leader of a partition before the search continues without it.
     #[arg(long, default_value = "30s", value_name = "DURATION")]
     pub timeout: String,

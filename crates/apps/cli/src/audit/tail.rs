@@ -22,6 +22,7 @@ const UNREADABLE_SHOWN_MAX: u64 = 10;
 pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
     let mut tail = Tail {
         args,
+        count: args.count.unwrap_or(50),
         period: Period::parse(&args.period, framework::wall())?,
         selection: Selection {
             kinds: args.kinds.clone(),
@@ -60,8 +61,8 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
             format!("{} line(s) are unreadable: run `quipu audit verify`", tail.unreadable_lines);
         return Err(Failure::with_code(FAILED, text));
     }
-    // Without `--since`, only the most recent records were asked for.
-    if tail.is_truncated && args.period.since.is_some() && !args.follow {
+    // With `-n` or without `--since`, only the most recent records were asked for.
+    if tail.is_truncated && args.count.is_none() && args.period.since.is_some() && !args.follow {
         return Err(Failure::incomplete("it does not reach back to --since"));
     }
     Ok(())
@@ -69,6 +70,8 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
 
 struct Tail<'a> {
     args: &'a AuditTailArgs,
+    /// How many records to print.
+    count: u32,
     period: Period,
     selection: Selection,
     format: Format,
@@ -85,8 +88,8 @@ impl Tail<'_> {
     async fn read_cluster(&mut self, client: &Client) -> anyhow::Result<()> {
         let start = match self.period.since {
             Some(since) => Start::Timestamp(since),
-            None if self.has_filter() && self.args.count > 0 => Start::Earliest,
-            None => Start::Last(self.args.count.into()),
+            None if self.has_filter() && self.count > 0 => Start::Earliest,
+            None => Start::Last(self.count.into()),
         };
 
         let log = Log::open(client, start).await?.ok_or_else(log::not_found)?;
@@ -147,7 +150,7 @@ impl Tail<'_> {
         }
         if self.matches(&line) {
             self.recent.insert((line.record.time, line.chain, line.seq), self.render(&line, bytes));
-            if self.recent.len() > usize::try_from(self.args.count)? {
+            if self.recent.len() > usize::try_from(self.count)? {
                 self.recent.pop_first();
                 self.is_truncated = true;
             }

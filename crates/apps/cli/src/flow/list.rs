@@ -26,7 +26,7 @@ pub(super) async fn run(global: &Global, args: InstancesArgs) -> anyhow::Result<
 
     let filter = Filter { is_unfinished: args.unfinished, ..filter_of(&args.filter)? };
     let flow = connect_to_flow(global, &name).await?;
-    let listing = flow.list(&filter, args.page.cursor.as_deref(), args.page.count.get()).await?;
+    let listing = flow.list(&filter, args.page.cursor.as_deref(), args.page.limit()).await?;
 
     let header = ["instance", "state", "step", "version", "tenant", "started", "changed"];
     output::list(global, &listing.instances, &header, |instance| {
@@ -40,7 +40,7 @@ pub(super) async fn run(global: &Global, args: InstancesArgs) -> anyhow::Result<
             time(instance.updated_at),
         ]
     })?;
-    exit::check_last_page(listing.cursor.as_deref())
+    exit::check_last_page(&args.page, listing.cursor.as_deref())
 }
 
 async fn list_flows(global: &Global) -> anyhow::Result<()> {

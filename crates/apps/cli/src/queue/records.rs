@@ -9,7 +9,7 @@ use quipu_insight::text::cut;
 use super::definition;
 use super::progress::Progress;
 use crate::args::{Format, Global, QueueRecords};
-use crate::exit::Failure;
+use crate::exit::{Failure, cut_by_limit};
 use crate::output::{self, optional};
 
 /// A table shows this many characters of a key.
@@ -52,8 +52,9 @@ pub(super) async fn list(
     global: &Global,
     queues: &Queues,
     records: QueueRecords,
-    count_max: usize,
+    count: Option<usize>,
 ) -> anyhow::Result<()> {
+    let count_max = count.unwrap_or(100);
     let queue = definition(queues, &records.queue).await?;
     let mut scan = Scan::new(queues, &queue, records)?;
     let mut found: Vec<(u32, UnsettledRecord)> = Vec::new();
@@ -74,7 +75,7 @@ pub(super) async fn list(
 
     if let Some((partition, next)) = found.get(count_max) {
         let why = format!("more records match, from {partition}@{} on: raise -n", next.offset);
-        return Err(Failure::incomplete(&why));
+        return cut_by_limit(count.is_some(), &why);
     }
     Ok(())
 }

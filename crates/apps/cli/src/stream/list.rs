@@ -64,7 +64,7 @@ pub(super) async fn run(
     let cursor = page.cursor.as_deref();
     let streams = client.streams();
     let listing =
-        streams.list(&args.store, &filter, Order::OldestFirst, cursor, page.count.get()).await?;
+        streams.list(&args.store, &filter, Order::OldestFirst, cursor, page.limit()).await?;
 
     let now = listing.now;
     let rows = Vec::from_iter(listing.streams.into_iter().map(|it| Row::new(it, now)));
@@ -73,7 +73,7 @@ pub(super) async fn run(
     if rows.is_empty() && filter == Filter::default() {
         output::note("only streams with a label, the header quipu-label, are listed");
     }
-    exit::check_last_page(listing.cursor.as_deref())
+    exit::check_last_page(page, listing.cursor.as_deref())
 }
 
 pub(super) async fn count(

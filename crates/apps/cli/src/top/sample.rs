@@ -29,7 +29,8 @@ pub(super) struct Sample {
     pub(super) queues: Vec<Status>,
     /// The requests that failed and the problems of single nodes, one sentence each.
     pub(super) problems: Vec<String>,
-    /// Whether a request failed, or a group or a queue lacks the figures of a partition.
+    /// Whether figures of topics, groups or queues are missing. Those of a silent node may have
+    /// come from other replicas.
     pub(super) is_partial: bool,
 }
 
@@ -76,7 +77,7 @@ impl Sample {
             queues
         );
 
-        let is_complete = reports.iter().all(Result::is_ok)
+        let is_complete = reports.iter().any(Result::is_ok)
             && groups.iter().all(|it| it.as_ref().is_ok_and(has_all_lags))
             && queues.as_ref().is_ok_and(|all| all.iter().all(|it| it.unavailable.is_empty()));
         let mut sample = Self {
@@ -98,6 +99,8 @@ impl Sample {
                 }
             }
         }
+
+        sample.is_partial |= sample.topics.values().any(|it| it.bounds.len() < it.partitions);
 
         for group in groups {
             match group {

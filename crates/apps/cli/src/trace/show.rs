@@ -5,7 +5,7 @@ use quipu_insight::trace::{Event, Group, Query, Report, State, Stop};
 
 use crate::args::{Format, Global};
 use crate::escape::escaped;
-use crate::exit::{FAILED, Failure, NOT_FOUND, UNAVAILABLE};
+use crate::exit::{Failure, NOT_FOUND, UNAVAILABLE, cut_by_limit};
 use crate::output;
 
 /// Maximum number of characters of an attribute in a table.
@@ -26,7 +26,12 @@ pub(super) enum IdColumn {
 ///
 /// # Errors
 /// If the search is incomplete, or found nothing.
-pub(super) fn report(global: &Global, query: &Query, report: &Report) -> anyhow::Result<()> {
+pub(super) fn report(
+    global: &Global,
+    query: &Query,
+    report: &Report,
+    is_limit_explicit: bool,
+) -> anyhow::Result<()> {
     match global.output {
         Format::Json => output::json(report)?,
         Format::Raw => report.events.iter().try_for_each(|it| output::line(&position(it)))?,
@@ -45,7 +50,7 @@ pub(super) fn report(global: &Global, query: &Query, report: &Report) -> anyhow:
     for line in summary(report) {
         output::note(&line);
     }
-    outcome(query, report)
+    outcome(query, report, is_limit_explicit)
 }
 
 pub(super) fn row(event: &Event, id_column: IdColumn) -> Vec<String> {
@@ -124,22 +129,26 @@ pub(super) fn summary(report: &Report) -> Vec<String> {
     lines
 }
 
-pub(super) fn outcome(query: &Query, report: &Report) -> anyhow::Result<()> {
+pub(super) fn outcome(
+    query: &Query,
+    report: &Report,
+    is_limit_explicit: bool,
+) -> anyhow::Result<()> {
     let (code, message) = match report.stopped {
-        Some(Stop::Interrupted) => (FAILED, "the result is incomplete: interrupted".to_owned()),
-        Some(Stop::Limit) => (
-            FAILED,
-            format!(
-                "the result is incomplete: more than {} records match; raise --count, or narrow \
-                 the search with --topic or --since",
+        Some(Stop::Interrupted) => return Err(Failure::incomplete("interrupted")),
+        Some(Stop::Limit) if report.problems.is_empty() => {
+            let why = format!(
+                "more than {} records match; raise --count, or narrow the search with --topic or \
+                 --since",
                 query.limit
-            ),
-        ),
-        None if !report.is_complete => {
+            );
+            return cut_by_limit(is_limit_explicit, &why);
+        }
+        _ if !report.is_complete => {
             let why = "the result is incomplete: not everything could be read; see `quipu doctor`";
             (UNAVAILABLE, why.to_owned())
         }
-        None if report.events.is_empty() => {
+        _ if report.events.is_empty() => {
             let (name, id) = match &query.key {
                 SearchKey::EventId(id) => ("id", id),
                 SearchKey::CorrelationId(id) => ("correlation id", id),
@@ -152,7 +161,7 @@ pub(super) fn outcome(query: &Query, report: &Report) -> anyhow::Result<()> {
             };
             (NOT_FOUND, format!("found no event with the {name} {}{hint}{other_command}", cell(id)))
         }
-        None => return Ok(()),
+        _ => return Ok(()),
     };
     Err(Failure::with_code(code, message))
 }

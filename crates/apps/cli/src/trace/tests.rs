@@ -5,7 +5,7 @@ use quipu_types::dead_letters::Settled;
 use quipu_types::queue::Handling;
 
 use super::*;
-use crate::exit::{FAILED, NOT_FOUND, UNAVAILABLE, USAGE, code_of};
+use crate::exit::{INCOMPLETE, NOT_FOUND, UNAVAILABLE, USAGE, code_of};
 
 /// An event in `fees/0`, whose type is its id and whose time is its offset.
 fn event(offset: u32, id: &str, cause: Option<&str>) -> FoundEvent {
@@ -209,13 +209,13 @@ fn an_incomplete_search_is_never_reported_as_not_found() {
         let mut found = findings(Vec::new());
         change(&mut found);
         let report = Report::new(&query(), found);
-        (show::outcome(&query(), &report).err().map(|it| code_of(&it)), report.is_complete)
+        (show::outcome(&query(), &report, false).err().map(|it| code_of(&it)), report.is_complete)
     };
     assert_eq!(code(|_| ()), (Some(NOT_FOUND), true));
     assert_eq!(code(|it| it.events.push(event(0, "a", None))), (None, true));
     assert_eq!(code(|it| it.add_problem("fees/0".into(), "no leader")), (Some(UNAVAILABLE), false));
-    assert_eq!(code(|it| it.stop = Some(Stop::Limit)), (Some(FAILED), false));
-    assert_eq!(code(|it| it.stop = Some(Stop::Interrupted)), (Some(FAILED), false));
+    assert_eq!(code(|it| it.stop = Some(Stop::Limit)), (Some(INCOMPLETE), false));
+    assert_eq!(code(|it| it.stop = Some(Stop::Interrupted)), (Some(INCOMPLETE), false));
 }
 
 #[test]
