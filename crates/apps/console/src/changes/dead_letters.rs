@@ -12,6 +12,7 @@ use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::Resolved;
 use quipu_insight::filter::Content;
+use quipu_types::dead_letters::GROUP;
 use quipu_worker::{Audience, DeadLetter, DeadLetters, Unread};
 
 use super::{Change, Outcome, check_same_topic, hidden};
@@ -38,13 +39,16 @@ struct Selection {
 type Claimed = (String, BTreeSet<(u32, u64)>);
 static IN_PROGRESS: Mutex<BTreeSet<Claimed>> = Mutex::new(BTreeSet::new());
 
-/// Refuses a second submission of a form at this node while the first has not settled its dead
-/// letters, because both would send the events.
+/// Refuses a change at this node while another one is settling any of its dead letters, because
+/// both would send the events.
 struct Claim(Claimed);
 
 impl Claim {
     fn new(claimed: Claimed) -> Result<Self> {
-        if IN_PROGRESS.lock().unwrap_or_else(PoisonError::into_inner).insert(claimed.clone()) {
+        let mut claims = IN_PROGRESS.lock().unwrap_or_else(PoisonError::into_inner);
+        let (topic, positions) = &claimed;
+        if claims.iter().all(|(other, held)| other != topic || held.is_disjoint(positions)) {
+            claims.insert(claimed.clone());
             return Ok(Self(claimed));
         }
         let why = "another request is settling them: reload the page in a moment";
@@ -100,8 +104,11 @@ impl Selection {
             return Err(invalid());
         }
 
-        // A viewer that may not read the dead letters must not block others with its claim.
+        // A viewer that may not settle the dead letters must not block others with its claim.
         viewer.require(&format!("subscribe:{}", viewer.name)).await?;
+        if is_confirmed {
+            viewer.require(&format!("join:{GROUP}")).await?;
+        }
         let claim = is_confirmed.then(|| Claim::new((viewer.name.clone(), requested.clone())));
         let claim = claim.transpose()?;
         let mut letters = Letters::filtered(viewer, &viewer.name).await?;
@@ -339,5 +346,23 @@ fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_changes_never_claim_the_same_dead_letter() {
+        let claim = |topic: &str, offsets: &[u64]| {
+            Claim::new((topic.to_owned(), offsets.iter().map(|it| (0, *it)).collect()))
+        };
+        let first = claim("a", &[1, 2]);
+        assert!(claim("a", &[2, 3]).is_err());
+        assert!(claim("a", &[3]).is_ok());
+        assert!(claim("b", &[2]).is_ok());
+        drop(first);
+        assert!(claim("a", &[2]).is_ok());
     }
 }

@@ -7,7 +7,7 @@
 use axum::http::StatusCode;
 use bytes::Bytes;
 use maud::html;
-use quipu_client::{Record, RecordHeader, Start, TopicId};
+use quipu_client::{Record, RecordHeader, Start, TimestampMs, TopicId};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::{Decoded, Form};
 use quipu_insight::document::Draft;
@@ -30,8 +30,9 @@ const TITLE: &str = "Edit and redrive";
 /// The header with the position of the dead letter that an event corrects.
 const EDIT_OF: &str = "quipu-edit-of";
 const EVENT_ID: &str = "ce_id";
-/// The search includes this many offsets before the preview, for a dialog that was opened again.
-const EARLIER_OFFSETS: u64 = 1_000;
+/// The search has up to this many offsets before the preview, for a dialog that was opened again.
+const EARLIER_OFFSETS: u64 = 100_000;
+const CLOCK_ERROR_MS: i64 = 300_000;
 const SEARCHED_OFFSETS_MAX: u64 = 1_000_000;
 const RECORDS_PER_READ: usize = 10_000;
 
@@ -89,6 +90,10 @@ impl Edit<'_> {
         let edited = Box::pin(self.edited(text)).await?;
         let mut extent = Box::pin(Extent::of(self.viewer.client(), self.source, &[])).await?;
         if !is_confirmed {
+            // No correction is older than its dead letter.
+            let time = self.letter.record.timestamp.get().saturating_sub(CLOCK_ERROR_MS).max(0);
+            let first = extent.find(Start::Timestamp(TimestampMs::new(time))).await?;
+            extent.start_at(&first)?;
             let share = EARLIER_OFFSETS / extent.ranges.len().max(1) as u64;
             let since = extent.find(Start::Last(share)).await?;
             return self.preview(&edited, &since, None).await;
