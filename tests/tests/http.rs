@@ -143,6 +143,7 @@ async fn the_console_shows_and_changes_the_same_as_the_command() -> Result<()> {
         a_saga_opens_at_its_failed_step
         paused_instances_are_counted_and_repaired_as_previewed
         an_instance_is_started_signalled_and_retried_from_its_row
+        one_dialog_retries_200_paused_instances
         a_claimed_user_is_never_shown_as_the_author
     }
     plain.cluster.end();

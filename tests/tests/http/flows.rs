@@ -1,10 +1,13 @@
 //! Stores and flows, in the command line and in the console.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use quipu_client::{NewRecord, NewTopic, Start};
 use quipu_events::{AnyEvent, Bus, Nack, Service};
 use quipu_testkit::{read_all, until};
-use quipu_workflow::{Flow, FlowState, Task};
+use quipu_workflow::{Filter, Flow, FlowState, Task};
 use serde_json::{Value, json};
 
 use super::changes::preview;
@@ -143,7 +146,7 @@ pub(super) async fn an_instance_is_started_signalled_and_retried_from_its_row(
         start.confirm("", 200, "Started loans/new").await?;
     }
     for (path, text) in [
-        ("", "loans 1 2 0 0"),
+        ("", "loans 0 1 2 0 0"),
         ("/loans", "waits for the signal signed"),
         ("/loans/start?key=new&step=preview", "Use another key"),
         ("/loans/send?key=new&verb=signal", "Signal signed"),
@@ -165,6 +168,37 @@ pub(super) async fn an_instance_is_started_signalled_and_retried_from_its_row(
     let fields = "key=new&verb=signal&signal=signed";
     let signal = preview(plain, "/flows/loans/send", fields, "completes the step").await?;
     signal.confirm("", 200, "The state is now completed").await.map(drop)
+}
+
+pub(super) async fn one_dialog_retries_200_paused_instances(plain: &Plain) -> Result<()> {
+    static IS_UP: AtomicBool = AtomicBool::new(false);
+    let flow = Flow::new(&Bus::new(plain.client.clone()), "rents");
+    Box::pin(flow.apply("{flow: rents, steps: [{id: pay, action: pay, on_failure: pause}]}"))
+        .await?;
+    let pay = async |_: Task<u32>| {
+        if IS_UP.load(Ordering::Relaxed) { Ok(()) } else { Err(Nack::dead_letter("it is down")) }
+    };
+    let _running = flow.worker().action("pay", pay).start();
+    let all_are = async |state: FlowState| {
+        let counts = Box::pin(flow.count(&Filter::default())).await?;
+        ensure!(counts.of(state) == 200, "{counts:?}");
+        anyhow::Ok(())
+    };
+    for batch in 0..8 {
+        let starts = (0..25).map(|it| flow.start(&1).key(format!("{batch}-{it}")).send());
+        try_join_all(starts).await?;
+    }
+    until("the pauses", WAIT, async || all_are(FlowState::Paused).await).await?;
+
+    IS_UP.store(true, Ordering::Relaxed);
+    let path = "/flows/rents/send-all";
+    let mut page = plain.at(1).get(&format!("{path}?state=paused&verb=retry")).await?;
+    for sent in (25..=200).step_by(25) {
+        let text = format!("Sent to {sent} instances.");
+        page = plain.at(2).post(path, &page.form(path)).await?.is(200, &text)?;
+    }
+    page.is(200, "Done")?;
+    until("the retries", WAIT, async || all_are(FlowState::Completed).await).await
 }
 
 async fn pause(flow: &Flow, keys: &[&str]) -> Result<()> {

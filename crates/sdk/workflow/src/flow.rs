@@ -82,7 +82,7 @@ pub(crate) struct Versions {
     /// The number of the latest version, or 0 if there is none.
     pub(crate) head: u64,
     /// The versions that this program can read, by number.
-    readable: BTreeMap<u64, Definition>,
+    pub(crate) readable: BTreeMap<u64, Definition>,
 }
 
 impl Flow {

@@ -180,6 +180,26 @@ impl Flow {
         Ok(Counts { total: counts.total(), overdue: counts.overdue(), groups: groups.collect() })
     }
 
+    /// How many of the counted instances wait for a signal or a timer, judged by [`Count::step`].
+    ///
+    /// # Errors
+    /// If the definitions cannot be read.
+    pub async fn count_waiting(&self, counts: &Counts) -> Result<u64> {
+        if counts.of(FlowState::Running) == 0 {
+            return Ok(0);
+        }
+        let versions = self.versions().await?;
+        let mut waiting = 0;
+        for group in counts.groups.iter().filter(|it| it.state == FlowState::Running) {
+            let Some(definition) = versions.readable.get(&group.version) else { continue };
+            let step = definition.leaves().find(|it| Some(&it.id) == group.step.as_ref());
+            if step.is_some_and(|it| it.action.is_none()) {
+                waiting += group.count;
+            }
+        }
+        Ok(waiting)
+    }
+
     /// The state of an instance, without its history. A starter may read it for its own instances.
     ///
     /// # Errors

@@ -52,7 +52,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let rows = counted.iter().map(|(it, counts)| flow_row(it, counts.as_ref()));
 
     let mut columns = counts::COLUMNS.to_vec();
-    columns.extend(["Completed|num m wide", "Failed|num s wide", "Queues|l wide"]);
+    columns.extend(["Failed|num s wide", "Queues|l wide"]);
     let body = html! {
         (header)
         @for it in &findings { (finding(it)) }
@@ -63,12 +63,12 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     Reply::page("Flows", Refresh::MODERATE, body)
 }
 
-fn flow_row(status: &flows::Status, counts: Option<&Counts>) -> Vec<Markup> {
-    let completed = counts.map(|it| it.of(FlowState::Completed));
+fn flow_row(status: &flows::Status, census: Option<&counts::Census>) -> Vec<Markup> {
+    let counts = census.map(|it| &it.counts);
     let failed = counts.map(|it| sum(it, FlowState::is_finished) - it.of(FlowState::Completed));
 
-    let mut cells = counts::cells(&status.flow, counts);
-    cells.extend([completed, failed].map(|it| shown::or_unknown(it.map(shown::number))));
+    let mut cells = counts::cells(&status.flow, census);
+    cells.push(shown::or_unknown(failed.map(shown::number)));
     cells.push(super::queues::state(status.state));
     cells
 }

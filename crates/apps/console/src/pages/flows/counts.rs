@@ -19,10 +19,23 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 /// The columns of [`cells`].
-pub(super) const COLUMNS: [&str; 5] =
-    ["Flow", "Active|num s", "Paused|num s", "Undo failed|num m", "Overdue|num s"];
+pub(super) const COLUMNS: [&str; 6] = [
+    "Flow",
+    "Running|num s",
+    "Waiting|num s",
+    "Paused|num s",
+    "Undo failed|num m",
+    "Overdue|num s",
+];
 /// The number of flows on the overview.
 const FLOWS_MAX: usize = 5;
+
+/// The instances of one flow.
+pub(super) struct Census {
+    pub(super) counts: Counts,
+    /// How many wait for a signal or a timer. It is unknown without the definitions.
+    waiting: Option<u64>,
+}
 
 /// The element that loads [`part`], so that the overview does not wait for the counts.
 pub(crate) fn placeholder(summary: &Summary) -> Markup {
@@ -63,11 +76,10 @@ pub(super) async fn of_all(
     viewer: &Viewer,
     names: &[String],
     filter: &Filter,
-) -> Vec<Option<Counts>> {
+) -> Vec<Option<Census>> {
     let deadline = Instant::now() + COUNT_TIMEOUT;
     let calls = names.iter().enumerate().map(|(index, name)| async move {
-        let counts = timeout_at(deadline, Box::pin(count(viewer, name, filter))).await;
-        (index, counts.ok().flatten())
+        (index, Box::pin(census(viewer, name, filter, deadline)).await)
     });
     // Without an order, a flow that does not respond does not delay the others.
     let mut results: Vec<_> = stream::iter(calls).buffer_unordered(READS_IN_FLIGHT).collect().await;
@@ -75,13 +87,26 @@ pub(super) async fn of_all(
     results.into_iter().map(|(_, counts)| counts).collect()
 }
 
+async fn census(viewer: &Viewer, name: &str, filter: &Filter, deadline: Instant) -> Option<Census> {
+    let counts = timeout_at(deadline, Box::pin(count(viewer, name, filter))).await.ok()??;
+    let waiting = timeout_at(deadline, Box::pin(count_waiting(viewer, name, &counts))).await;
+    Some(Census { counts, waiting: waiting.ok().flatten() })
+}
+
+async fn count_waiting(viewer: &Viewer, name: &str, counts: &Counts) -> Option<u64> {
+    viewer.require(&format!("subscribe:flow.{name}.definition")).await.ok()?;
+    let flow = viewer.session.flow(name).ok()?;
+    Box::pin(flow.count_waiting(counts)).await.ok()
+}
+
 /// Sorts the flows that need a person first, and then those that were not counted.
-pub(super) fn urgency(counts: Option<&Counts>) -> (Reverse<u64>, bool) {
+pub(super) fn urgency(census: Option<&Census>) -> (Reverse<u64>, bool) {
+    let counts = census.map(|it| &it.counts);
     let troubled = counts.map_or(0, |it| sum(it, FlowState::is_stuck) + it.overdue);
     (Reverse(troubled), counts.is_some())
 }
 
-pub(super) fn unknown_notice(counts: &[Option<Counts>]) -> Markup {
+pub(super) fn unknown_notice<T>(counts: &[Option<T>]) -> Markup {
     let unknown = counts.iter().filter(|it| it.is_none()).count();
     html! {
         @if unknown > 0 {
@@ -94,12 +119,12 @@ pub(super) fn unknown_notice(counts: &[Option<Counts>]) -> Markup {
     }
 }
 
-pub(super) fn cells(name: &str, counts: Option<&Counts>) -> Vec<Markup> {
+pub(super) fn cells(name: &str, census: Option<&Census>) -> Vec<Markup> {
     let url = Url::flow(name);
     let link = shown::link(&url, name);
-    let Some(counts) = counts else {
+    let Some(Census { counts, waiting }) = census else {
         let unknown = shown::unknown();
-        return row![link, unknown, unknown, unknown, unknown];
+        return row![link, unknown, unknown, unknown, unknown, unknown];
     };
 
     let active = sum(counts, |state| !state.is_finished() && !state.is_stuck());
@@ -107,7 +132,8 @@ pub(super) fn cells(name: &str, counts: Option<&Counts>) -> Vec<Markup> {
         |state: FlowState| marked(counts.of(state), Tone::Broken, &url.with("state", state));
     row![
         link,
-        shown::number(active),
+        shown::or_unknown(waiting.map(|it| shown::number(active - it))),
+        shown::or_unknown(waiting.map(shown::number)),
         stuck(FlowState::Paused),
         stuck(FlowState::CompensationFailed),
         marked(counts.overdue, Tone::Warning, &url.with("state", OVERDUE)),
