@@ -26,6 +26,7 @@ PAGES = SECTIONS | {
     "group": "/groups/ledger-export",
     "queue": "/queues/inspections?topic=permits&range=24h",
     "queue-records": "/queues/inspections/records?topic=permits",
+    "schedules": "/schedules",
     "store": "/stores/patients",
     "stream": "/stores/patients/stream?key=7f3a",
     "flow": "/flows/patient-admission",

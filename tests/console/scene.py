@@ -195,7 +195,7 @@ class Scene(WebCluster):
             flags = [f"--type={kind}", "--tenant=north", f"--header=ce_authid={pick('dr.sato,nurse.quispe')}"]
             self.quipu("stream", "append", store, stream, *flags, *map(json.dumps, values))
 
-        for store in ("patients", "patients.snapshots"):
+        for store in ("patients", "patients.snapshots", "schedule.wards"):
             self.quipu("topic", "create", store, "--partitions=2", "--config=streams=on")
         for stream, name in (("19c2", "Omar Haddad"), ("7f3a", "Ada Byron")):
             append(stream, "PatientAdmitted", {"name": name, "ward": 3})
@@ -203,6 +203,8 @@ class Scene(WebCluster):
         append("7f3a", "MedicationGiven", {"drug": "amoxicillin", "mg": 500})
         append("7f3a", "PatientTransferred", {"from": 3, "to": 1})
         append("7f3a", "PatientDischarged", {"follow_up": "in two weeks"})
+        tick = {"time": "2026-01-01T03:00:00Z", "cron": "0 3 * * *", "zone": "UTC"}
+        append("bed-census", "Tick", tick, store="schedule.wards")
         state = {"name": "Ada Byron", "ward": 3, "vitals": {"pulse": 72, "celsius": 37.1}}
         append("7f3a", "Snapshot", {"tag": "Patient.1", "revision": 100, "state": state}, store="patients.snapshots")
 

@@ -38,6 +38,7 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
     client.admin().create_topic(NewTopic::store(&store).partitions(1)).await?;
     let event = NewRecord::new(&*store, json!([secret]).to_string()).key(HOSTILE);
     client.publish(quipu_events::add_envelope(event, HOSTILE, HOSTILE)?).await?;
+    Box::pin(add_schedule(client, tenant, &secret)).await?;
     let flow = quipu_workflow::Flow::new(&quipu_events::Bus::new(client.clone()), tenant);
     let steps = json!([{"id": "pay", "name": HOSTILE, "action": "pay"}]);
     Box::pin(flow.apply(&json!({"flow": tenant, "name": HOSTILE, "steps": steps}).to_string()))
@@ -47,6 +48,15 @@ async fn fill(client: &Client, tenant: &str) -> Result<()> {
     let schema =
         NewSchema::new(format!("{topic}-value"), SchemaSource::new(SchemaFormat::Json, &schema));
     Ok(client.schemas().register(schema).await.map(drop)?)
+}
+
+async fn add_schedule(client: &Client, tenant: &str, name: &str) -> Result<()> {
+    let store = format!("schedule.{tenant}");
+    client.admin().create_topic(NewTopic::store(&store).partitions(1)).await?;
+    let tick = json!({"time": "2020-01-01T03:00:00Z", "cron": "0 3 * * *", "zone": "UTC"});
+    let tick = NewRecord::new(&*store, tick.to_string()).key(name.to_owned());
+    client.publish(quipu_events::add_envelope(tick, "rules", "Tick")?).await?;
+    Ok(())
 }
 
 /// Creates the user and the role `TENANT.clerk`.
@@ -76,8 +86,12 @@ pub(super) async fn walk(curl: &Curl, method: &str, tenant: &str) -> Result<Vec<
             Some("set" | "dead-letter") => format!("topic={topic}&lock=2m&reason={hostile}"),
             Some("add-partitions") => "total=16".to_owned(),
             Some("compatibility") => "level=none".to_owned(),
+            Some("start") => {
+                let input = encoded(&json!([HOSTILE]).to_string());
+                format!("key=new{hostile}&tenant={hostile}&input={input}")
+            }
             Some("publish") => format!("key={hostile}&value=1"),
-            Some("stream" | "instance" | "start" | "send" | "send-all") => {
+            Some("stream" | "instance" | "send" | "send-all") => {
                 format!("key={hostile}&verb=cancel")
             }
             Some("history") => format!("key={hostile}&topic={topic}"),
@@ -177,6 +191,20 @@ pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) 
     let pages = walk(&admin, "GET", "south").await?;
     let shown = pages.iter().filter(|it| it.text().contains(&format!("south-secret{HOSTILE}")));
     ensure!(shown.count() >= 5);
+    // These appear only if the walk gets past a form, or finds data.
+    for text in [
+        "Redrive the corrected event",
+        "This runs the steps",
+        "Create south.new",
+        "Change 1 setting",
+        "Drop 2 records",
+        "Dead-letter 2 records",
+        "Drop up to",
+        "2 unsettled records",
+        "0 3 * * *",
+    ] {
+        ensure!(pages.iter().any(|it| it.text().contains(text)), "no page has {text:?}");
+    }
     all_are(pages, 200, "")?;
     let own = walk(&tenant, "GET", "north").await?;
     ensure!(none_has(&own, "north-secret").is_err());

@@ -14,7 +14,7 @@ use crate::parts::{self, Tone};
 use crate::viewer::{GOVERN, Page, READ_AUDIT, Refresh, Viewer};
 
 /// The label, the path and the icon of each section.
-const SECTIONS: [(&str, &str, &str); 12] = [
+const SECTIONS: [(&str, &str, &str); 13] = [
     ("Overview", "/", "overview"),
     ("Topics", "/topics", "topics"),
     ("Groups", "/groups", "groups"),
@@ -22,6 +22,7 @@ const SECTIONS: [(&str, &str, &str); 12] = [
     ("Dead letters", "/dead-letters", "dead-letters"),
     ("Stores", "/stores", "stores"),
     ("Flows", "/flows", "flows"),
+    ("Schedules", "/schedules", "schedules"),
     ("Map", "/map", "map"),
     ("Schemas", "/schemas", "schemas"),
     ("Nodes", "/nodes", "nodes"),

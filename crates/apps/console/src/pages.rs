@@ -16,6 +16,7 @@ pub(crate) mod overview;
 pub(crate) mod queues;
 pub(crate) mod record;
 pub(crate) mod records;
+pub(crate) mod schedules;
 pub(crate) mod schemas;
 pub(crate) mod search;
 pub(crate) mod stores;

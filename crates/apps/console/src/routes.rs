@@ -51,6 +51,7 @@ const PAGES: &[(&str, Handler)] = &[
     ("/flows", |it| Box::pin(pages::flows::list(it))),
     ("/flows/{flow}", |it| Box::pin(pages::flows::page(it))),
     ("/flows/{flow}/instance", |it| Box::pin(pages::instance::page(it))),
+    ("/schedules", |it| Box::pin(pages::schedules::page(it))),
     ("/schemas", |it| Box::pin(pages::schemas::list(it))),
     ("/schemas/{subject}", |it| Box::pin(pages::schemas::subject(it))),
     ("/nodes", |it| Box::pin(pages::nodes::page(it))),

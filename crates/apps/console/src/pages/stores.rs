@@ -10,10 +10,9 @@ use quipu_insight::filter::{Content, Filter};
 use quipu_insight::json::Json;
 use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan, text};
-use quipu_workflow::rules::ScheduleStatus;
 
 use super::record::value_tree;
-use crate::actions::{SCHEDULES_PREFIX, SNAPSHOTS_SUFFIX};
+use crate::actions::SNAPSHOTS_SUFFIX;
 use crate::parts::{self, ROWS, Tone, row};
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
@@ -72,14 +71,11 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(Url::topic(name)));
     }
 
-    let has_schedules = name.starts_with(SCHEDULES_PREFIX);
     let row = |content: &Content<'_>| {
         let record = content.record;
         let stream = stream_of(content.record)?;
         let last = html! {
-            @if let Some(status) = has_schedules.then(|| ScheduleStatus::read(record)).flatten() {
-                (schedule(&status))
-            } @else if record.is_stream_event() {
+            @if record.is_stream_event() {
                 (event_type(content))
             } @else {
                 (Tone::Note.status("deleted"))
@@ -108,8 +104,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
 
     let records = html! { a.button href=(Url::topic(name)) { "All records" } };
     let command = format!("quipu stream read {name} STREAM");
-    let last = if has_schedules { "Schedule|lines" } else { "Last event" };
-    let columns = ["Stream", "Revision|num s", last, "Time|time mono"];
+    let columns = ["Stream", "Revision|num s", "Last event", "Time|time mono"];
     let body = html! {
         (parts::header(Some(("Stores", "/stores")), name, &command, records))
         div #tools .tools {
@@ -132,19 +127,6 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::page(name, Refresh::Never, body)
-}
-
-fn schedule(status: &ScheduleStatus) -> Markup {
-    const OVERDUE_AFTER_MS: i64 = 60_000;
-    let now = quipu_client::framework::wall();
-    html! {
-        code { (status.cron) }
-        " in " (status.zone)
-        @if let Some(next) = status.next {
-            ", next tick at " (shown::time(next)) " "
-            @if now.get() - next.get() > OVERDUE_AFTER_MS { (Tone::Warning.status("overdue")) }
-        }
-    }
 }
 
 /// The stream of a record in a store.

@@ -60,6 +60,8 @@ pub struct ScheduleStatus {
     pub zone: &'static str,
     /// The time of the next tick. It is in the past if no process runs the rule.
     pub next: Option<TimestampMs>,
+    /// The time of the last tick, unless the expression has had none.
+    pub last: Option<TimestampMs>,
 }
 
 impl ScheduleStatus {
@@ -68,7 +70,9 @@ impl ScheduleStatus {
     pub fn read(record: &Record) -> Option<Self> {
         let Served { cron, until } = Served::read(record)?;
         let next = cron.next(until).map(|seconds| TimestampMs::new(seconds * 1_000));
-        Some(Self { cron: cron.text, zone: cron.zone_name, next })
+        let is_tick = record.header_text("ce_type") == Some(TICK);
+        let last = is_tick.then(|| TimestampMs::new(until * 1_000));
+        Some(Self { cron: cron.text, zone: cron.zone_name, next, last })
     }
 }
 
