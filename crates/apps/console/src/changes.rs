@@ -86,7 +86,12 @@ impl<'v> Change<'v> {
 
         let has_fields = self.fields.is_some();
         let body = html! {
-            form #change method="post" action=(self.viewer.path) autocomplete="off" {
+            form #change
+                method="post"
+                action=(self.viewer.path)
+                autocomplete="off"
+                autocapitalize="none"
+            {
                 h1 { (self.title) }
                 p.muted { "On the cluster " (self.viewer.badge) }
                 @if let Err(problem) = &outcome { (parts::problem(problem)) }

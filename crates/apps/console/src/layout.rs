@@ -204,6 +204,7 @@ pub(crate) async fn page(console: &Console, viewer: &Viewer, page: &Page) -> Mar
                     name="q"
                     aria-label="Search"
                     autocomplete="off"
+                    autocapitalize="none"
                     required
                     placeholder="Topic, group, type, key, event id or fees/3@17";
                 kbd { "/" }

@@ -283,7 +283,7 @@ pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
 /// The box that opens a page with the parameter `key`.
 pub(crate) fn key_form(page: &Url, label: &str) -> Markup {
     html! {
-        form.field action=(page) {
+        form.field action=(page) autocapitalize="none" {
             (icon("search"))
             input
                 #key

@@ -36,7 +36,7 @@ const COLUMNS: [&str; 6] = [
     "Principal|lines mono",
     "Outcome|m",
     "Time|time mono",
-    "Details|lines muted third wide",
+    "Details|muted third wide",
 ];
 /// The side panel has the rest.
 const DETAIL_CHARS: usize = 160;

@@ -268,6 +268,7 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
                     name="q"
                     aria-label="Filter the records"
                     autocomplete="off"
+                    autocapitalize="none"
                     placeholder="Any text, key = permit-1, or amount > 100";
             }
             a.button href=(download) { (icon("download")) "Download" }

@@ -17,6 +17,7 @@ pub(crate) async fn purge(viewer: &Viewer) -> Result<Reply> {
     let delayed = if viewer.has("delayed") { Delayed::Drop } else { Delayed::Keep };
     let fields = html! {
         (viewer.hidden(&["topic"]))
+        p { "This drops the unsettled records of the queue. They stay in the topic." }
         label.check {
             input type="checkbox" name="delayed" checked[viewer.has("delayed")];
             "Also drop the records that are not due yet"

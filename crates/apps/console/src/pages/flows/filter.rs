@@ -67,7 +67,12 @@ pub(super) fn is_narrowed(viewer: &Viewer) -> bool {
 
 pub(super) fn form(viewer: &Viewer) -> Markup {
     html! {
-        form #filters .tools action=(viewer.path) autocomplete="off" data-keep {
+        form #filters .tools
+            action=(viewer.path)
+            autocomplete="off"
+            autocapitalize="none"
+            data-keep
+        {
             (viewer.hidden(&["state"]))
             @for (name, _, label) in FIELDS {
                 input name=(name) value=(viewer.text(name)) placeholder=(label) aria-label=(label);
