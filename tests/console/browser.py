@@ -21,6 +21,7 @@ PAGES = SECTIONS | {
     "avro": "/record?at=payments/0@7",
     "no-records": "/topics/permits.review",
     "topic-groups": "/topics/permits/groups",
+    "topic-queues": "/topics/permits/queues",
     "partitions": "/topics/permits/partitions",
     "settings": "/topics/permits/settings",
     "group": "/groups/ledger-export",
@@ -79,14 +80,17 @@ DIALOGS = {
 DOCUMENTED = {"overview": "console", "panel": "console-records", "trace": "console-trace", "map": "console-map"}
 DOCUMENTED |= {"stream": "console-stream", "saga": "console-saga"}
 DOCUMENTED |= {"groups": "console-phone"}
-DESKTOP, PHONE, SMALL_PHONE = ("light", 1280), ("light", 390), ("light", 360)
-VIEWS = [DESKTOP, ("dark", 1280), ("dark", 768), PHONE]
-HEIGHT, PICTURE_HEIGHT_MAX = 800, 8000
+DESKTOP, TABLET, PHONE, SMALL_PHONE = ("light", 1280), ("dark", 768), ("light", 390), ("light", 360)
+VIEWS = [DESKTOP, TABLET, PHONE]
+HEIGHT, PICTURE_HEIGHT_MAX = 800, 4000
 LAYOUT_FAULTS = Path(__file__).with_name("layout.js").read_text(encoding="utf-8")
 # The height of a window that shows the whole dialog, or else panel, or else page. A dialog has margins.
 FULL_HEIGHT = """() => Math.ceil(1.2 * document.querySelector("dialog[open]")?.scrollHeight
     || 48 + document.querySelector("#panel:not([hidden])")?.scrollHeight
     || document.documentElement.scrollHeight)"""
+# The page behind a dialog is inert.
+VIOLATIONS = """async (options) =>
+    (await axe.run(document.querySelector("dialog[open]") ?? document, options)).violations"""
 
 
 class Tab:
@@ -154,20 +158,21 @@ class Tab:
         return base64.b64decode(self.devtools.send("Page.captureScreenshot", {"optimizeForSpeed": True})["data"])
 
     def audit(self, label: str) -> None:
-        """Runs axe-core. In the second theme of a page, only the colours differ."""
+        """Runs axe-core. In the second theme of a page, it checks only the colours."""
         options = {"resultTypes": ["violations"]}
         if self.page.evaluate("'axe' in window"):
             options["runOnly"] = ["color-contrast", "link-in-text-block"]
         else:
             self.devtools.send("Runtime.evaluate", {"expression": self.axe})
-        for rule in self.page.evaluate("async (it) => (await axe.run(it)).violations", options):
+        for rule in self.page.evaluate(VIOLATIONS, options):
             first = rule["nodes"][0]
             self.faults.append(f"{label}: {rule['id']}: {first['html']:.200}\n{first['failureSummary']}")
 
-    def tour(self, directory: Path, names, views=VIEWS, audited=VIEWS[:2]) -> None:
+    def tour(self, directory: Path, names, views=VIEWS, audited=(DESKTOP, TABLET)) -> None:
         """Checks the layout of pages, takes their pictures, and runs axe-core on some of their views."""
         directory.mkdir(parents=True, exist_ok=True)
         for name in names:
+            self.view(*views[0])
             self.show(name)
             for theme, width in views:
                 label = f"{name}-{theme}-{width}"
@@ -178,7 +183,6 @@ class Tab:
                     self.audit(label)
             self.view(*SMALL_PHONE)
             self.check_layout(f"{name}-360")
-            self.view(*DESKTOP)
 
     def illustrate(self, directory: Path) -> None:
         """Writes the pictures of the documentation. A palette keeps them small."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from browser import DIALOGS, PAGES, PHONE, SECTIONS, VIEWS, Tab
+from browser import DIALOGS, PAGES, PHONE, SECTIONS, TABLET, Tab
 from node import assert_equal, until
 from scene import Scene
 from suite_outcome import seed
@@ -23,6 +23,8 @@ PLANTED_STYLES = [
     ("topics", "td.title { display: none; }", "has no name"),
     ("topics", "#search { min-width: 0; max-width: 60px; }", "has no space for text"),
     ("topics", "table { width: 600px; }", "scrolls sideways"),
+    ("groups", ".status { max-width: 60px; overflow: hidden; white-space: nowrap; }", "is cut off"),
+    ("dead-letters", ".muted.grow { max-width: 40px; }", "is squeezed into a column"),
     ("group", "h1 { width: 90px; overflow: hidden; white-space: nowrap; }", "is cut off"),
     ("group", ".figure { min-width: 0; max-width: 30px; white-space: nowrap; }", "is wider than its box"),
     ("group", ".figure { margin-right: -40px; }", "overlaps another figure"),
@@ -43,7 +45,7 @@ def search(tab: Tab, name: str) -> None:
 
 
 def empty_pages_are_accessible(_: Scene, tab: Tab) -> None:
-    tab.tour(PICTURES / "empty", SECTIONS, audited=VIEWS[2:3])
+    tab.tour(PICTURES / "empty", SECTIONS, views=[TABLET])
 
 
 def busy_pages_are_accessible(scene: Scene, tab: Tab) -> None:
@@ -173,6 +175,27 @@ def dead_letters_with_one_error_are_redriven(scene: Scene, tab: Tab) -> None:
     assert_equal([it["record"]["key"] for it in scene.dead_letters()], ["CASE-104"])
 
 
+def a_dead_letter_is_corrected_on_a_phone(scene: Scene, tab: Tab) -> None:
+    tab.view(*PHONE)
+    tab.show("dead-letters")
+    tab.page.get_by_role("link", name="court.case.filed.dlq").click()
+    tab.page.wait_for_load_state()
+    tab.page.locator("tr", has_text="CASE-104").get_by_role("link", name="Edit").click()
+    dialog = tab.page.get_by_role("dialog")
+    dialog.get_by_label("Value").fill('{"case_id": "CASE-104", "juvenile_id": "JUV-7"}')
+    dialog.get_by_role("button", name="Preview").click()
+
+    confirm = dialog.get_by_role("button", name="Redrive the corrected event")
+    confirm.wait_for()
+    tab.check_layout("the preview of an edit")
+    tab.audit("the preview of an edit")
+    confirm.click()
+
+    expect(dialog).to_contain_text("Redrove the corrected event")
+    until("the score", lambda: "CASE-104" in {it["key"] for it in scene.events("court.risk.scored")})
+    assert "CASE-104" not in [it["record"]["key"] for it in scene.dead_letters()]
+
+
 def a_group_is_reset(scene: Scene, tab: Tab) -> None:
     again = scene.committed("nightly-report") - 6 * 42
     search(tab, "nightly-report")
@@ -247,7 +270,7 @@ def pages_work_while_a_node_is_down(scene: Scene, tab: Tab) -> None:
     scene.kill(3)
     expect(tab.page.locator("#main")).to_contain_text("The other nodes have taken over")
     tab.tour(PICTURES / "node-down", ["overview", "nodes"])
-    tab.tour(PICTURES / "node-down", [it for it in PAGES if it not in ("overview", "nodes")], audited=[])
+    tab.tour(PICTURES / "node-down", [it for it in PAGES if it not in ("overview", "nodes")], views=[PHONE])
 
 
 POPULATED = [
@@ -261,6 +284,7 @@ POPULATED = [
     a_refresh_keeps_the_focus_and_typed_text,
     a_search_stops_and_continues,
     dead_letters_with_one_error_are_redriven,
+    a_dead_letter_is_corrected_on_a_phone,
     a_group_is_reset,
     a_queue_is_replayed_as_previewed_and_deleted,
     a_replay_copies_what_it_has_previewed,

@@ -4,7 +4,7 @@
   const VISIBLE_WIDTH_MIN = 40;
   const LETTERS_PER_LINE_MIN = 4;
   const FIELD_WIDTH_MIN = 96;
-  const NAMES = "h1, h1 > span, h2, td, .name:not(td *), .hit .mono, .lane summary > :first-child, .cluster";
+  const NAMES = "h1, h1 > span, h2, td, .name:not(td *), .hit .mono, .lane summary > :first-child, .cluster, .status";
 
   const faults = new Set();
   const report = (element, fault) => faults.add(`${element.localName} "${element.textContent.slice(0, 40)}" ${fault}`);
@@ -36,8 +36,8 @@
       if (getComputedStyle(it).overflowX === "visible") continue;
       [left, right] = [Math.max(left, box(it).left), Math.min(right, box(it).right)];
     }
-    // A heading is shortened only next to the side panel.
-    const needed = element.matches("h1, h2") && !shown("#panel").length ? Infinity : VISIBLE_WIDTH_MIN;
+    // A heading or a state is shortened only next to the side panel.
+    const needed = element.matches("h1, h2, .status") && !shown("#panel").length ? Infinity : VISIBLE_WIDTH_MIN;
     return right - left + 1 < Math.min(whole.right - whole.left, needed);
   }
 
@@ -51,6 +51,10 @@
   for (const name of shown(NAMES).filter((it) => texts(it).length)) {
     if (isCut(name)) report(name, "is cut off");
     if (texts(name).some(isBroken)) report(name, "is broken letter by letter");
+  }
+  for (const text of shown(":is(.tools, .progress) > span")) {
+    const isTall = texts(text).length && box(text).height > box(text).width;
+    if (isTall) report(text, "is squeezed into a column");
   }
   for (const row of shown("tbody tr")) {
     if (!row.querySelector(".title")?.checkVisibility()) report(row, "has no name");
