@@ -243,8 +243,8 @@ def a_replay_copies_what_it_has_previewed(scene: Scene, tab: Tab) -> None:
 
 def a_failed_compensation_is_found_and_retried(scene: Scene, tab: Tab) -> None:
     search(tab, "patient-admission")
-    expect(tab.page.locator("tbody tr").first).to_contain_text("4712")
-    tab.press("link", "4712")
+    first = tab.page.get_by_role("table", name="Instances").locator("tbody tr").first
+    tab.type(first.get_by_role("link", name="4712"), "\n")
     error = scene.broken.pop(("release_bed_hold", 4))
     expect(tab.page.locator(".lane .error", has_text=error)).to_be_visible()
     tab.press("link", "Retry")
