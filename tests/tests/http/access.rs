@@ -44,7 +44,7 @@ pub(super) async fn the_audit_log_names_the_author_of_each_change(site: &Site) -
         ("/groups/notary/history", [false, false]),
     ] {
         let page = search(&auditor, path).await?.is(200, "start of the retained log")?;
-        let rows = ["CreateTopic deeds admin OK", "DeclareQueue notary admin OK"];
+        let rows = ["CreateTopic OK admin deeds", "DeclareQueue OK admin notary"];
         ensure!(rows.map(|row| page.text().contains(row)) == expected, "{page}");
     }
 

@@ -6,6 +6,7 @@ use quipu_client::Result;
 
 use crate::decode::{Decoder, Resolved};
 use crate::extent::Extent;
+use crate::flows;
 use crate::scan::{self, Step};
 
 /// [`details`] shows this many offset ranges of a record.
@@ -22,6 +23,8 @@ pub struct Selection {
     pub target: Option<String>,
     pub outcome: Option<String>,
     pub subject: Option<Subject>,
+    /// Leaves out the housekeeping of flows, and attempts to create a topic that exists.
+    pub hides_routine: bool,
 }
 
 /// The owner of a history. Topics, groups and queues may have the same name.
@@ -46,6 +49,7 @@ impl Selection {
             && matches_pattern(self.target.as_deref(), targets(record))
             && self.outcome.as_ref().is_none_or(|it| *it == record.outcome.to_string())
             && self.subject.as_ref().is_none_or(|it| it.is_in(record))
+            && !(self.hides_routine && is_routine(record))
     }
 
     /// One step of a search, as in [`scan::newest`]. It also returns unreadable lines and the
@@ -95,6 +99,18 @@ impl Subject {
                     && topics(record).contains(&topic.as_str())
             }
         }
+    }
+}
+
+fn is_routine(record: &Record) -> bool {
+    let name = target(record).unwrap_or_default();
+    match (record.operation.as_deref(), record.outcome) {
+        (Some("CancelDelayed"), Outcome::Ok) => flows::of_topic(name).is_some(),
+        (Some("DeclareQueue"), Outcome::Ok) => {
+            topics(record).iter().any(|topic| flows::of_queue(topic, name).is_some())
+        }
+        (Some("CreateTopic"), Outcome::Failed) => words(record).any(|it| it == "TOPIC_EXISTS:"),
+        _ => false,
     }
 }
 
@@ -230,6 +246,27 @@ mod tests {
                 ..Record::new(TimestampMs::new(0), Kind::Admin, Outcome::Ok)
             };
             assert_eq!(subjects.each_ref().map(|it| it.is_in(&record)), expected, "{record:?}");
+        }
+    }
+
+    #[test]
+    fn denials_and_the_changes_of_applications_are_not_routine() {
+        for (operation, permission, detail, outcome, expected) in [
+            ("CancelDelayed", "publish:flow.a.events", "", Outcome::Ok, true),
+            ("CancelDelayed", "publish:flow.a.events", "", Outcome::Denied, false),
+            ("CancelDelayed", "publish:a", "", Outcome::Ok, false),
+            ("DeclareQueue", "join:flow.a.timer", "topic=flow.a.events", Outcome::Ok, true),
+            ("DeclareQueue", "join:b", "topic=flow.a.events", Outcome::Ok, false),
+            ("CreateTopic", "create:a", "settings {}; TOPIC_EXISTS: a", Outcome::Failed, true),
+            ("CreateTopic", "create:a", "settings {}", Outcome::Failed, false),
+        ] {
+            let record = Record {
+                operation: Some(operation.to_owned()),
+                action: Some(permission.to_owned()),
+                detail: Some(detail.to_owned()),
+                ..Record::new(TimestampMs::new(0), Kind::Admin, outcome)
+            };
+            assert_eq!(is_routine(&record), expected, "{record:?}");
         }
     }
 

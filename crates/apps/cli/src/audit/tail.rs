@@ -30,7 +30,7 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
             action: args.action.clone(),
             target: args.target.clone(),
             outcome: args.outcome.clone(),
-            subject: None,
+            ..Selection::default()
         },
         format: global.output,
         recent: BTreeMap::new(),

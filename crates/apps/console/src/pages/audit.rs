@@ -3,6 +3,7 @@
 
 pub(crate) mod history;
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
@@ -20,9 +21,11 @@ use crate::{selection, shown};
 /// The parameters that stay from step to step.
 const VIEW: [&str; 8] =
     ["show", "principal", "action", "target", "outcome", "from", "until", "topic"];
+const CHANGES: &[&str] = &["admin", "access", "rewind", "denial"];
 /// The values of the parameter `show`, each with its label and its kinds of record.
-const KINDS: [(&str, &str, &[&str]); 5] = [
-    ("", "Changes and denials", &["admin", "access", "rewind", "denial"]),
+const KINDS: [(&str, &str, &[&str]); 6] = [
+    ("", "Changes and denials", CHANGES),
+    ("routine", "Changes, also routine", CHANGES),
     ("access", "Changes of access", &["access"]),
     ("logins", "Logins", &["login"]),
     ("traffic", "Reads and writes", &["publish", "read", "commit"]),
@@ -30,14 +33,8 @@ const KINDS: [(&str, &str, &[&str]); 5] = [
 ];
 const OUTCOMES: [(&str, &str); 5] =
     [("", "Any"), ("ok", "OK"), ("denied", "Denied"), ("failed", "Failed"), ("unknown", "Unknown")];
-const COLUMNS: [&str; 6] = [
-    "Action|lines",
-    "Target|lines mono",
-    "Principal|lines mono",
-    "Outcome|m",
-    "Time|time mono",
-    "Details|lines muted third wide",
-];
+const COLUMNS: [&str; 4] =
+    ["Action|lines l", "Principal|lines mono m", "Target|lines", "Time|time mono"];
 /// The side panel has the rest.
 const DETAIL_CHARS: usize = 160;
 
@@ -53,7 +50,7 @@ struct Progress {
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let show = viewer.text("show");
     let Some((_, _, kinds)) = KINDS.iter().find(|(value, ..)| *value == show) else {
-        return Err(Problem::invalid("show", "use access, logins, traffic or all"));
+        return Err(Problem::invalid("show", "use routine, access, logins, traffic or all"));
     };
     let wanted = Selection {
         kinds: kinds.iter().map(ToString::to_string).collect(),
@@ -62,22 +59,44 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         target: viewer.word("target"),
         outcome: viewer.word("outcome"),
         subject: None,
+        hides_routine: show.is_empty() && !viewer.has("action"),
     };
 
     let head = html! {
         (parts::header(None, "Audit", &command(viewer, &wanted), ""))
-        form.criteria action=(viewer.path) {
-            (parts::choice(viewer, "Show", "show", KINDS.map(|(value, label, _)| (value, label))))
-            (parts::choice(viewer, "Outcome", "outcome", OUTCOMES))
-            (parts::word_field(viewer, "Principal", "principal", "ana or corp/*"))
-            (parts::word_field(viewer, "Action", "action", "delete"))
-            (parts::word_field(viewer, "Target", "target", "fees or court.*"))
-            (parts::word_field(viewer, "From", "from", "-2h"))
-            (parts::word_field(viewer, "Until", "until", "2026-01-01T09:00Z"))
-            button.button { "Filter" }
+        (filters(viewer))
+        @if wanted.hides_routine {
+            p.progress {
+                span { "Routine calls of services are left out." }
+                a href=(viewer.url(&VIEW[1..]).with("show", "routine")) { "Show them" }
+            }
         }
     };
     reply(viewer, "Audit", &head, &wanted).await
+}
+
+fn filters(viewer: &Viewer) -> Markup {
+    let kinds = KINDS.map(|(value, label, _)| (value, label));
+    let is_open = VIEW.iter().any(|name| *name != "target" && viewer.has(name));
+    html! {
+        form action=(viewer.path) {
+            div.criteria {
+                (parts::word_field(viewer, "Target", "target", "fees or court.*"))
+                button.button { "Filter" }
+            }
+            details.more open[is_open] {
+                summary { "More filters" }
+                div.criteria {
+                    (parts::choice(viewer, "Show", "show", kinds))
+                    (parts::choice(viewer, "Outcome", "outcome", OUTCOMES))
+                    (parts::word_field(viewer, "Principal", "principal", "ana or corp/*"))
+                    (parts::word_field(viewer, "Action", "action", "delete"))
+                    (parts::word_field(viewer, "From", "from", "-2h"))
+                    (parts::word_field(viewer, "Until", "until", "2026-01-01T09:00Z"))
+                }
+            }
+        }
+    }
 }
 
 /// The tabs of a group or a queue, for a viewer that may read its history.
@@ -163,6 +182,9 @@ async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Markup> {
         Ok(line) => seen.insert((line.chain, line.seq)),
         Err(_) => true,
     });
+    // Each node stores its records in batches, so the log is not in the order of time.
+    step.rows.sort_by_key(|it| it.line.as_ref().ok().map(|line| Reverse(line.record.time)));
+
     let progress = Progress {
         searched: searched.saturating_add(offsets - rest.len()),
         found: found + step.rows.len(),
@@ -230,23 +252,32 @@ fn cells(found: &Found) -> Vec<Markup> {
         Ok(line) => &line.record,
         Err(error) => {
             let why = parts::sentence(&format!("{error}: run `quipu audit verify`"));
-            return row![link("unreadable"), "", "", Tone::Broken.status("Unknown"), "", why];
+            return row![link("unreadable"), "", Tone::Broken.status(why), ""];
         }
     };
 
-    let mut details = audit::details(record);
+    let call = html! {
+        (link(&action(record)))
+        div { (outcome(record.outcome)) }
+    };
+    let object = html! {
+        span.mono { (shown::cut(target(record), DETAIL_CHARS)) }
+        div.muted { (shown::cut(&details(record), DETAIL_CHARS)) }
+    };
+    row![call, record.principal.as_deref().unwrap_or_default(), object, shown::time(record.time)]
+}
+
+/// The details without the credential and without hashes.
+fn details(record: &Record) -> String {
+    let mut details = audit::details(&Record { credential: None, ..record.clone() });
     if record.detail.is_some() {
         // The arguments come first, because the text is cut.
         details.rotate_right(1);
     }
-    row![
-        link(&action(record)),
-        shown::cut(target(record), DETAIL_CHARS),
-        record.principal.as_deref().unwrap_or_default(),
-        outcome(record.outcome),
-        shown::time(record.time),
-        shown::cut(&details.join("; "), DETAIL_CHARS),
-    ]
+    let without_hash = |text: &str| {
+        Vec::from_iter(text.split(' ').filter(|it| !it.starts_with("hash="))).join(" ")
+    };
+    Vec::from_iter(details.iter().map(String::as_str).map(without_hash)).join("; ")
 }
 
 fn action(record: &Record) -> String {
