@@ -82,7 +82,7 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
         let list = plain.at(1).get("/flows/admission").await?;
         list.is(200, "stuck compensation failed")?.is(200, "the hold is locked")?;
         let page = plain.at(1).get("/flows/admission/instance?key=stuck").await?;
-        page.is(200, "The undo has failed: the hold is locked")
+        page.is(200, "The compensation of check-bed has failed: the hold is locked")
     })
     .await?;
     let skip = preview(plain, "/flows/admission/send", "key=stuck&verb=skip", "check-bed").await?;
@@ -113,7 +113,7 @@ pub(super) async fn paused_instances_are_counted_and_repaired_as_previewed(
 
     // After the preview, `a1` stops matching, and `a3` starts to match.
     let fields = "state=paused&prefix=a&verb=terminate";
-    let bulk = preview(plain, "/flows/dues/send-all", fields, "Terminate: 2 instances").await?;
+    let bulk = preview(plain, "/flows/dues/send-all", fields, "Terminate 2 instances").await?;
     let fields = "key=a1&state=paused&verb=skip&output=[7]";
     let skip = preview(plain, "/flows/dues/send", fields, "Output [7]").await?;
     skip.confirm("", 200, "The state is now completed").await?;
@@ -146,7 +146,7 @@ pub(super) async fn an_instance_is_started_signalled_and_retried_from_its_row(
         start.confirm("", 200, "Started loans/new").await?;
     }
     for (path, text) in [
-        ("", "loans 0 1 2 0 0"),
+        ("", "loans 3 1 (1 waiting) 2 0 0"),
         ("/loans", "waits for the signal signed"),
         ("/loans/start?key=new&step=preview", "Use another key"),
         ("/loans/send?key=new&verb=signal", "Signal signed"),

@@ -25,7 +25,7 @@ const PAGES: &[(&str, &[&str])] = &[
     ("/flows", &["checkout"]),
     ("/flows/checkout", &["order-1000 completed", "order-1003 compensated", "order-1005 running"]),
     ("/flows/checkout/instance?key=order-1003", &["no carrier delivers", "undo reserve-stock"]),
-    ("/flow-counts", &["payout 0 0 3 0 0"]),
+    ("/flow-counts", &["payout 3 0 3 0 0"]),
     ("/flows/payout", &["paper-mill paused", "the bank was down"]),
     ("/schedules", &["stocktaking on time"]),
     ("/stores/schedule.office/stream?key=stocktaking", &["Tick"]),

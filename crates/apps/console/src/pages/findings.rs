@@ -221,12 +221,17 @@ fn dated(finding: &Finding, troubles: &Troubles) -> Markup {
         Phrasing::Labeled => ": ",
         Phrasing::Predicate => " ",
     };
+    // The advice links to the instances that follow the colon.
+    let what = match finding.what.split_once(": ") {
+        Some((what, _)) if flows::selection(finding).is_some() => what,
+        _ => finding.what.as_str(),
+    };
 
     tone.notice(html! {
         strong.sentence {
             a href=(url(finding)) { (finding.place) }
             (separator)
-            (finding.what)
+            (what)
         }
         (history::since("", trouble, since.copied()))
         p.muted { (advice(finding)) }

@@ -52,7 +52,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let rows = counted.iter().map(|(it, counts)| flow_row(it, counts.as_ref()));
 
     let mut columns = counts::COLUMNS.to_vec();
-    columns.extend(["Failed|num s wide", "Queues|l wide"]);
+    columns.extend(["Compensated|num s wide", "Failed|num s wide", "Queues|m wide"]);
     let body = html! {
         (header)
         @for it in &findings { (finding(it)) }
@@ -64,11 +64,10 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 }
 
 fn flow_row(status: &flows::Status, census: Option<&counts::Census>) -> Vec<Markup> {
-    let counts = census.map(|it| &it.counts);
-    let failed = counts.map(|it| sum(it, FlowState::is_finished) - it.of(FlowState::Completed));
-
     let mut cells = counts::cells(&status.flow, census);
-    cells.push(shown::or_unknown(failed.map(shown::number)));
+    for state in [FlowState::Compensated, FlowState::Failed] {
+        cells.push(shown::or_unknown(census.map(|it| shown::number(it.counts.of(state)))));
+    }
     cells.push(super::queues::state(status.state));
     cells
 }

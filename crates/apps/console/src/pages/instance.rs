@@ -8,7 +8,9 @@ use maud::{Markup, html};
 use quipu_client::TimestampMs;
 use quipu_gateway::Result;
 use quipu_insight::flows;
-use quipu_workflow::{Flow, FlowEvent, FlowState, Instance, StepState, StepStatus, WaitReason};
+use quipu_workflow::{
+    Flow, FlowEvent, FlowState, Instance, StepState, StepStatus, Wait, WaitReason,
+};
 
 use self::attempts::{Attempt, Axis};
 use super::flows::{state_label, status, tone};
@@ -118,7 +120,10 @@ fn reason(instance: &Instance) -> Markup {
         @if instance.error.is_some() || !instance.waits.is_empty() || instance.is_overdue {
             (tone.notice(html! {
                 @if let Some(error) = instance.compensation_error() {
-                    strong { "The undo has failed: " (shown::cut(error, TEXT_CHARS)) }
+                    strong {
+                        "The compensation of " (instance.failed_step.as_deref().unwrap_or("a step"))
+                        " has failed: " (shown::cut(error, TEXT_CHARS))
+                    }
                     @if let Some(cause) = &instance.error {
                         p { "Why it started: " (shown::cut(cause, TEXT_CHARS)) }
                     }
@@ -128,18 +133,29 @@ fn reason(instance: &Instance) -> Markup {
                 @if instance.is_overdue {
                     p { "The instance is overdue. If workers run, Retry schedules its tasks again." }
                 }
-                @for wait in &instance.waits {
-                    p.state {
-                        @if let Some(step) = flows::waiting_step(instance, wait) {
-                            code { (step) }
-                        }
-                        (parts::sentence(&wait.message))
-                        @if let Some(until) = wait.until {
-                            span { "(until " (shown::time(until)) ")" }
-                        }
-                    }
-                }
+                @for wait in &instance.waits { (wait_line(instance, wait)) }
             }))
+        }
+    }
+}
+
+fn wait_line(instance: &Instance, wait: &Wait) -> Markup {
+    // The headline already names the step and its failure.
+    if instance.compensation_error().is_some()
+        && let Some(advice) = wait.message.strip_prefix("a compensation has failed: ")
+    {
+        return html! { p { (parts::sentence(&format!("{advice}."))) } };
+    }
+    html! {
+        p {
+            @if let Some(step) = flows::waiting_step(instance, wait) {
+                (parts::sentence(&format!("at `{step}`: {}", wait.message)))
+            } @else {
+                (parts::sentence(&wait.message))
+            }
+            @if let Some(until) = wait.until {
+                span.muted { "Until " (shown::time(until)) }
+            }
         }
     }
 }

@@ -156,7 +156,13 @@ impl Bulk<'_> {
                 (hidden(INSTANCE, format!("{}:{}", it.revision, it.key)))
             }
         };
-        Ok(Outcome::Preview(preview, Some(format!("{}: {counted}", label(self.verb.name())))))
+        let verb = self.verb.name();
+        let preposition = match verb {
+            "signal" => " to",
+            "skip" => " the step of",
+            _ => "",
+        };
+        Ok(Outcome::Preview(preview, Some(format!("{}{preposition} {counted}", label(verb)))))
     }
 
     async fn apply(&self) -> Result<Outcome> {

@@ -18,13 +18,13 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
-/// The columns of [`cells`].
+/// The columns of [`cells`]. Each has the name and the number of a tab on the flow's page.
 pub(super) const COLUMNS: [&str; 6] = [
-    "Flow",
+    "Flow|whole",
+    "Unfinished|num s",
     "Running|num s",
-    "Waiting|num s",
     "Paused|num s",
-    "Undo failed|num m",
+    "Compensation failed|num s",
     "Overdue|num s",
 ];
 /// The number of flows on the overview.
@@ -127,13 +127,18 @@ pub(super) fn cells(name: &str, census: Option<&Census>) -> Vec<Markup> {
         return row![link, unknown, unknown, unknown, unknown, unknown];
     };
 
-    let active = sum(counts, |state| !state.is_finished() && !state.is_stuck());
+    let running = html! {
+        (shown::number(counts.of(FlowState::Running)))
+        @if let Some(waiting) = waiting.filter(|it| *it > 0) {
+            span.muted { " (" (shown::number(waiting)) " waiting)" }
+        }
+    };
     let stuck =
         |state: FlowState| marked(counts.of(state), Tone::Broken, &url.with("state", state));
     row![
         link,
-        shown::or_unknown(waiting.map(|it| shown::number(active - it))),
-        shown::or_unknown(waiting.map(shown::number)),
+        shown::number(sum(counts, |state| !state.is_finished())),
+        running,
         stuck(FlowState::Paused),
         stuck(FlowState::CompensationFailed),
         marked(counts.overdue, Tone::Warning, &url.with("state", OVERDUE)),

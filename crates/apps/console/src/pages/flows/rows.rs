@@ -17,7 +17,7 @@ const ERROR_CHARS: usize = 120;
 const COLUMNS: [&str; 8] = [
     picks::COLUMN,
     "Instance",
-    "State",
+    "State|m",
     "Step and error|lines",
     "Started|time mono",
     "Duration|num s",

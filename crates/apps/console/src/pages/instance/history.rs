@@ -44,7 +44,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let parent = Url::flow(flow.name()).to_string();
     let command = format!("quipu stream read {} {}", flow.store(), shown::operand(key));
     let columns = [
-        "Event|lines",
+        "Event|lines third",
         "Step|lines mono",
         "By|lines mono",
         "Time|time mono",
