@@ -99,19 +99,25 @@ fn filters(viewer: &Viewer) -> Markup {
     }
 }
 
-/// The tabs of a group or a queue, for a viewer that may read its history.
-pub(super) async fn tabs(viewer: &Viewer, page: &Url) -> Markup {
-    if !viewer.session.may(READ_AUDIT).await {
-        return html! {};
-    }
-    let is_history = viewer.path.split('/').nth(3) == Some("history");
-    let tab = |label: &str, url: Url, is_current| Tab {
+/// The tabs of a group, or of a queue on `topic`, that the viewer may open.
+pub(super) async fn tabs(viewer: &Viewer, page: &Url, topic: Option<&str>) -> Markup {
+    let current = viewer.path.split('/').nth(3);
+    let tab = |label: &str, segment: Option<&str>| Tab {
         label: html! { (label) },
-        url: url.keep(&viewer.query, &["topic"]),
-        is_current,
+        url: segment.map_or_else(|| page.clone(), |it| page.join(it)).with_all("topic", topic),
+        is_current: segment == current,
     };
-    let state = tab("State", page.clone(), !is_history);
-    parts::tabs("Views", [state, tab("History", page.join("history"), is_history)])
+
+    let mut tabs = vec![tab("State", None)];
+    if let Some(topic) = topic
+        && viewer.session.may(&format!("subscribe:{topic}")).await
+    {
+        tabs.push(tab("Records", Some("records")));
+    }
+    if viewer.session.may(READ_AUDIT).await {
+        tabs.push(tab("History", Some("history")));
+    }
+    html! { @if tabs.len() > 1 { (parts::tabs("Views", tabs)) } }
 }
 
 fn command(viewer: &Viewer, wanted: &Selection) -> String {

@@ -78,7 +78,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(Some(("Groups", "/groups")), name, &command, buttons))
-        (super::audit::tabs(viewer, &url).await)
+        (super::audit::tabs(viewer, &url, None).await)
         (parts::incomplete_notice(&summary))
         @if let Some(worst) = worst {
             @if let Some(delay) = transactions::as_cause(viewer, worst).await {

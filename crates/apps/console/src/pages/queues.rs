@@ -45,7 +45,9 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
 
     let is_wanted = parts::name_predicate(viewer);
     statuses.retain(|it| is_wanted(&it.queue));
-    statuses.sort_by_key(|it| it.state.urgency());
+    statuses.sort_by_cached_key(|it| {
+        (it.state.urgency(), Kind::of_queue(&it.topic, &it.queue) == Kind::FlowQueue)
+    });
     let count = statuses.len();
     let pager = parts::keep_page(viewer, &mut statuses)?;
     let troubles = troubles(viewer, &statuses).await;
@@ -120,10 +122,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let Status { queue: name, topic, total, .. } = &queue;
     let records = Url::of_queue(topic, name, "records");
     let may_list = viewer.session.may(&format!("subscribe:{topic}")).await;
-    let buttons = html! {
-        (Box::pin(changes(viewer, &queue)).await)
-        @if may_list { a.button.primary href=(records) { "Records" } }
-    };
+    let buttons = Box::pin(changes(viewer, &queue)).await;
 
     let troubles = troubles(viewer, std::slice::from_ref(&queue)).await;
     let unsettled = queue.unavailable.is_empty().then_some(total.unsettled as f64);
@@ -151,7 +150,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(Some(("Queues", "/queues")), name, &command, buttons))
-        (super::audit::tabs(viewer, &Url::new("/queues").join(name)).await)
+        (super::audit::tabs(viewer, &Url::new("/queues").join(name), Some(topic.as_str())).await)
         @if let Some(gap) = queue.gap() {
             (Tone::Warning.notice(parts::sentence(&gap)))
         }

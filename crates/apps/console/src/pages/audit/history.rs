@@ -33,10 +33,11 @@ pub(crate) async fn queue(viewer: &Viewer) -> Result<Reply> {
 
 async fn page(viewer: &Viewer, list: &str, list_path: &str, subject: Subject) -> Result<Reply> {
     let name = &viewer.name;
+    let topic = viewer.word("topic").filter(|_| matches!(subject, Subject::Queue { .. }));
     let wanted = changes_of(viewer, subject);
     let head = html! {
         (parts::header(Some((list, list_path)), name, &command(viewer, &wanted), ""))
-        (tabs(viewer, &Url::new(list_path).join(name)).await)
+        (tabs(viewer, &Url::new(list_path).join(name), topic.as_deref()).await)
     };
     reply(viewer, name, &head, &wanted).await
 }

@@ -7,7 +7,7 @@ use quipu_gateway::Result;
 
 use crate::actions::{Action, Kind};
 use crate::assets::icon;
-use crate::pages::gaps;
+use crate::pages::{audit, gaps};
 use crate::parts::{self, ROWS, Tab, row};
 use crate::unsettled::{self, PARAMETERS, SCAN_CALLS_MAX, STATES};
 use crate::url::Url;
@@ -59,9 +59,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     };
 
     let command = format!("quipu queue records {} --topic {topic}", shown::quoted(name));
-    let back = html! { a.button href=(Url::queue(topic, name)) { "Summary" } };
     let body = html! {
-        (parts::header(Some(("Queues", "/queues")), name, &command, back))
+        (parts::header(Some(("Queues", "/queues")), name, &command, ""))
+        (audit::tabs(viewer, &Url::new("/queues").join(name), Some(topic.as_str())).await)
         (filters(viewer))
         (gaps::hidden_notice(viewer, topic).await)
         @if state == Some(EntryState::Blocked) {
