@@ -34,9 +34,9 @@ pub(crate) struct Line<'a> {
 }
 
 impl<'a> Line<'a> {
-    /// A line whose current value is its newest point.
-    pub(crate) fn new(label: &'a str, history: &'a [Option<f64>]) -> Self {
-        Self { label, history, now: history.last().copied().flatten() }
+    /// A line whose current value is the newest point of `recent`.
+    pub(crate) fn new(label: &'a str, history: &'a [Option<f64>], recent: &[Option<f64>]) -> Self {
+        Self { label, history, now: recent.last().copied().flatten() }
     }
 
     fn values(&self) -> Vec<Option<f64>> {

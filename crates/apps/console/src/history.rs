@@ -5,7 +5,7 @@ use std::str::FromStr;
 use maud::{Markup, html};
 use quipu_client::summary::ChartRequest;
 use quipu_gateway::Result;
-use quipu_insight::history::Since;
+use quipu_insight::history::{Chart, Since};
 use quipu_insight::summary::Summary;
 use quipu_types::named;
 
@@ -55,9 +55,18 @@ pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Mar
         Subject::Group { name, .. } => ("", name),
         Subject::Queue { topic, name, .. } => (topic, name),
     };
-    let request =
-        ChartRequest { topic: topic.to_owned(), reader: reader.to_owned(), minutes: range.minutes };
-    let summary = Box::pin(Summary::charted(viewer.client(), request)).await?;
+    let load = |Range { minutes, .. }: Range| {
+        let request = ChartRequest { topic: topic.to_owned(), reader: reader.to_owned(), minutes };
+        Box::pin(Summary::charted(viewer.client(), request))
+    };
+    // The last point of a longer range covers minutes, so it is not the current rate.
+    let (summary, recent) = if range == RANGES[0] {
+        (load(range).await?, None)
+    } else {
+        let (summary, recent) = futures::join!(load(range), load(RANGES[0]));
+        (summary?, Some(recent?.chart))
+    };
+    let recent = recent.as_ref().unwrap_or(&summary.chart);
 
     let tabs = RANGES.map(|it| Tab {
         label: html! { (it.label) },
@@ -67,7 +76,7 @@ pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Mar
     Ok(html! {
         div #charts {
             (parts::tabs("Range of the charts", tabs))
-            div.charts { (charts(subject, &summary)) }
+            div.charts { (charts(subject, &summary, recent)) }
             @if matches!(subject, Subject::Traffic) && !summary.silent.is_empty() {
                 p.muted { "The current traffic is without " (named("node", &summary.silent)) "." }
             }
@@ -75,9 +84,9 @@ pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Mar
     })
 }
 
-fn charts(subject: Subject<'_>, summary: &Summary) -> Markup {
+fn charts(subject: Subject<'_>, summary: &Summary, recent: &Chart) -> Markup {
     let series = &summary.chart;
-    let written = Line::new("Written", &series.written);
+    let written = Line::new("Written", &series.written, &recent.written);
     let (waiting_label, read_label, now) = match subject {
         Subject::Traffic => {
             let traffic = summary.traffic.clone().unwrap_or_default();
@@ -93,9 +102,10 @@ fn charts(subject: Subject<'_>, summary: &Summary) -> Markup {
     };
 
     let waiting = Line { label: waiting_label, history: &series.waiting, now };
+    let read = Line::new(read_label, &series.read, &recent.read);
     html! {
         (chart(series, &[waiting], |count| shown::counted(shown::round(count), "record")))
-        (chart(series, &[written, Line::new(read_label, &series.read)], shown::rate))
+        (chart(series, &[written, read], shown::rate))
     }
 }
 

@@ -21,6 +21,8 @@ const PROBLEMS_MAX: usize = 10;
 /// A disk is low on space with less than this multiple of the required space, as in the metric
 /// `quipu_disk_state`.
 const LOW_SPACE_FACTOR: u64 = 2;
+/// It is also low from this share on, as in the alert `DiskLow`.
+const LOW_SPACE_USED_PERCENT: u64 = 85;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let cluster = viewer.admin.describe_cluster().await?;
@@ -165,7 +167,9 @@ fn disk_cells(node: u64, content: &str, disk: DiskUsage) -> Vec<Markup> {
     let used_percent = used_bytes.saturating_mul(100) / total_bytes.max(1);
     let state = if free_bytes < required_bytes {
         Tone::Broken.status("Full")
-    } else if free_bytes < required_bytes.saturating_mul(LOW_SPACE_FACTOR) {
+    } else if free_bytes < required_bytes.saturating_mul(LOW_SPACE_FACTOR)
+        || used_percent >= LOW_SPACE_USED_PERCENT
+    {
         Tone::Warning.status("Low on space")
     } else {
         Tone::Good.status("Has space")
