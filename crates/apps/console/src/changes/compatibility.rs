@@ -13,7 +13,13 @@ pub(crate) async fn set(viewer: &Viewer) -> Result<Reply> {
     let schemas = viewer.client().schemas();
     let names = Vec::from_iter(Compatibility::ALL.iter().copied().map(name));
     let names = Vec::from_iter(names.iter().map(String::as_str));
-    let fields = choice(viewer, "Compatibility", "level", "the registry's default", &names);
+    let fields = html! {
+        p {
+            "The level decides which new versions are accepted: with backward they must read old "
+            "events, with forward old versions must read theirs, and full means both."
+        }
+        (choice(viewer, "Compatibility", "level", "the registry's default", &names))
+    };
 
     let act = async |is_confirmed: bool| {
         let level = viewer.get::<Compatibility>("level")?;

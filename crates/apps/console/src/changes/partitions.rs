@@ -24,7 +24,18 @@ const TRIMS_IN_FLIGHT: usize = 32;
 
 pub(crate) async fn add(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
-    let fields = input("Partitions in total", "total", &viewer.text("total"), "12");
+    // After an error, the form only lacks the count. The preview reports the error.
+    let current =
+        Box::pin(viewer.admin.describe_topic(name)).await.ok().map(|it| it.partitions.len());
+    let fields = html! {
+        p {
+            @if let Some(count) = current {
+                "The topic has " (shown::counted(count, "partition")) ". "
+            }
+            "With more partitions, more members of a group can read at once."
+        }
+        (input("Partitions in total", "total", &viewer.text("total"), "12"))
+    };
 
     let act = async |is_confirmed: bool| {
         let total = viewer.get::<u32>("total")?;

@@ -33,19 +33,20 @@ const IDENTITY_HEADERS: [&str; 12] = [
     "__",
 ];
 
-/// The texts in the form.
+/// The values in the form.
 struct EventFields {
     key: String,
     event_type: String,
     value: String,
     headers: String,
+    is_tombstone: bool,
 }
 
 pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
     // Prefill from the record in `at` only for the initial form. If a link has `step` too, the
     // preview shows the link's values, and its hidden fields must submit exactly those.
     let is_prefilled = viewer.has("at") && !viewer.has("step");
-    let EventFields { key, event_type, value, headers } = if is_prefilled {
+    let EventFields { key, event_type, value, headers, is_tombstone } = if is_prefilled {
         similar_fields(viewer).await?
     } else {
         EventFields {
@@ -53,6 +54,7 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
             event_type: viewer.text("type"),
             value: viewer.text("value"),
             headers: viewer.text("headers"),
+            is_tombstone: viewer.has("tombstone"),
         }
     };
 
@@ -60,6 +62,9 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
     // After an error, the form only lacks its hint about the schema.
     let subjects = viewer.client().schemas().subjects(&subject).await.unwrap_or_default();
     let has_schema = subjects.iter().any(|it| it.latest.subject == subject);
+    let is_compacted = Box::pin(framework::current_topic(viewer.client(), &viewer.name))
+        .await
+        .is_ok_and(|it| it.requires_keys);
 
     let fields = html! {
         div.columns {
@@ -75,9 +80,11 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
             }
         }
         (area("Headers, one per line", "headers", &headers, "name=value", 2))
-        label.check {
-            input type="checkbox" name="tombstone" checked[viewer.has("tombstone")];
-            "No value: delete the key from a compacted topic"
+        @if is_compacted || is_tombstone {
+            label.check {
+                input type="checkbox" name="tombstone" checked[is_tombstone];
+                @if is_compacted { "No value: delete the key" } @else { "No value" }
+            }
         }
     };
 
@@ -120,6 +127,7 @@ async fn similar_fields(viewer: &Viewer) -> Result<EventFields> {
         event_type: record.header_text("ce_type").unwrap_or_default().to_owned(),
         value: content.value.map(|value| value.text).unwrap_or_default(),
         headers: header_lines.join("\n"),
+        is_tombstone: record.value.is_none(),
     })
 }
 

@@ -46,7 +46,10 @@ pub(crate) async fn revise(viewer: &Viewer, verb: Verb) -> Result<Reply> {
     let fields = html! {
         (viewer.hidden(&PARAMETERS))
         @if verb == Verb::DeadLetter {
+            p { "This moves the selected records from the queue to its dead letters." }
             (input("Reason", "reason", &viewer.text("reason"), DEFAULT_REASON))
+        } @else {
+            p { "This drops the selected records from the queue. They stay in the topic." }
         }
         label.check {
             input type="checkbox" name="locked" checked[viewer.has("locked")];

@@ -50,7 +50,7 @@ pub(super) fn table(
         (!is_valid(it), it.parent.is_some(), it.expires_ms.unwrap_or(i64::MAX))
     });
     let columns =
-        ["Token|l mono", "User|lines", "Expires|m", "Origin|lines muted third wide", "Action|l"];
+        ["Token|l mono", "User|lines", "Expires|m", "Origin|lines muted wide", "Action|third"];
     paged(viewer, "Tokens", &columns, tokens, |token: &Token| {
         let action = action(viewer, token, administrators);
         row![token.id, user_link(&token.user), expiry(token), origin(token), action]

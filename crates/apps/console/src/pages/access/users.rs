@@ -119,7 +119,10 @@ fn standing(user: Option<&User>, is_protected: bool) -> Markup {
         @match user {
             None => { "This name is not in the list of users, so it has no role of its own." }
             Some(user) if user.roles.is_empty() => { "The user has no role of its own." }
-            Some(user) => { "The user has the roles " (role_links(&user.roles)) "." }
+            Some(user) => {
+                "The user has the " (if user.roles.len() == 1 { "role " } else { "roles " })
+                (role_links(&user.roles)) "."
+            }
         }
         @if is_protected {
             p.muted {
