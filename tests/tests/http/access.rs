@@ -1,8 +1,8 @@
 //! The pages for the audit log and for access, with the token of a browser.
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::NewTopic;
 use quipu_client::queue::NewQueue;
+use quipu_client::{NewRecord, NewTopic};
 use quipu_testkit::until;
 
 use super::curl::{Response, encoded};
@@ -33,6 +33,9 @@ pub(super) async fn the_audit_log_names_the_author_of_each_change(site: &Site) -
     admin.create_topic(NewTopic::new("deeds").partitions(1)).await?;
     site.client.queues().declare(NewQueue::new("deeds", "notary")).await?;
     site.set_rules("ivy", &["describe:*", "subscribe:__audit"], &[]).await?;
+    admin.create_topic(NewTopic::new("wills.dlq").partitions(1)).await?;
+    site.client.publish(NewRecord::new("wills.dlq", "letter")).await?;
+    admin.commit_offsets("quipu.dlq", [("wills.dlq", 0, 1)]).await?;
     recorded(&site.client).await?;
     let auditor = browser(site, "ivy").await?;
 
@@ -46,6 +49,11 @@ pub(super) async fn the_audit_log_names_the_author_of_each_change(site: &Site) -
         let page = search(&auditor, path).await?.is(200, "start of the retained log")?;
         let rows = ["CreateTopic OK admin deeds", "DeclareQueue OK admin notary"];
         ensure!(rows.map(|row| page.text().contains(row)) == expected, "{page}");
+    }
+
+    for path in ["/audit?target=wills.dlq", "/topics/wills.dlq/history"] {
+        let page = search(&auditor, path).await?.is(200, "Show reads and writes")?;
+        page.is(200, "Redrive or discard OK admin wills.dlq")?;
     }
 
     // The page is full after one more row, so the search stops before the creation of the topic.
@@ -68,6 +76,10 @@ pub(super) async fn a_section_is_offered_only_with_its_permission(site: &Site) -
             ensure!(is_offered == (status == 200), "{user}: {page}");
         }
     }
+
+    site.set_rules("starter", &["request:flow.wills.events/start"], &[]).await?;
+    let starter = browser(site, "starter").await?;
+    starter.get("/flows/wills/start?step=preview").await?.is(200, "runs the latest version")?;
     Ok(())
 }
 
@@ -82,6 +94,9 @@ pub(super) async fn a_browser_shows_access_and_takes_it_away(site: &Site) -> Res
     for (path, text) in [
         ("/access/user?user=-leaky&add=viewer", "user set --role=-leaky --role=viewer -- -leaky"),
         ("/access/role?role=-leaky", r"--allow='join:$(id)'\''' -- -leaky"),
+        ("/access/user?user=-leaky&add=admin", "adds the role admin"),
+        ("/access/role?role=-leaky&remove-allow=subscribe:fees", "removes the permission"),
+        ("/trace?id=--servers%3Devil:1", "--since all -- --servers=evil:1"),
         ("/access/tokens?q=-leaky", "2 valid tokens"),
         ("/access/quotas", "0 quotas"),
         ("/access/denials?q=-leaky", "govern -leaky"),

@@ -141,6 +141,11 @@ pub(super) async fn an_instance_is_started_signalled_and_retried_from_its_row(
     let _running = flow.worker().action("pay", fail).start();
     pause(&flow, &["a", "b"]).await?;
 
+    plain
+        .at(1)
+        .get("/flows/loans/send?verb=cancel&key=a%0Db")
+        .await?
+        .is(400, "control character")?;
     let start = preview(plain, "/flows/loans/start", "key=new&input=2", "1: pay, sign").await?;
     for _ in 0..2 {
         start.confirm("", 200, "Started loans/new").await?;

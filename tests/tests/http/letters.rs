@@ -21,6 +21,8 @@ pub(super) async fn a_corrected_event_is_sent_once_for_its_group(plain: &Plain) 
     let path = "/dead-letters/typo.fees.dlq/edit";
     plain.at(1).post(path, "letters=0@0&value=x&step=preview").await?.is(400, "not valid JSON")?;
     let fields = format!("letters=0@0&value={}", encoded("{\r\n \"error\": \"a@b\"}"));
+    plain.at(1).get(&format!("{path}?{fields}&step=preview")).await?.is(200, "is unchanged")?;
+    preview(plain, path, &fields, "ce_correlationid=C-1").await?;
     let edit = preview(plain, path, &fields, r#"+ "error": "a@b""#).await?;
     edit.confirm("", 200, "Redrove the corrected event").await?;
     // As if the event had been stored, and the dead letter had not been settled.
@@ -69,6 +71,8 @@ pub(super) async fn a_queue_is_changed_as_previewed(plain: &Plain) -> Result<()>
         plain.quipu("pub chores later --after 1h").await?;
     }
 
+    Box::pin(dead_letters_go_only_to_the_previewed_topic(plain)).await?;
+
     let mut previews = Vec::new();
     for (verb, fields, button, result) in [
         ("set", "lock=2m", "Change 1 setting", "Changed 1 setting"),
@@ -94,6 +98,24 @@ pub(super) async fn a_queue_is_changed_as_previewed(plain: &Plain) -> Result<()>
     purge.confirm("do", 200, "Purged").await?;
     lists(plain, "&range=0@2+0@6..", &[6, 7]).await?;
     lists(plain, "&next=0@7", &[7]).await
+}
+
+async fn dead_letters_go_only_to_the_previewed_topic(plain: &Plain) -> Result<()> {
+    let fields = "topic=chores&pick=0@1";
+    let change = preview(plain, "/queues/do/dead-letter", fields, "the topic chores.dlq").await?;
+    let queues = plain.client.queues();
+    let setting = |topic: &str| [("dead-letters".to_owned(), topic.to_owned())];
+    queues.alter("chores", "do", setting("payouts.dlq").into()).await?;
+    change.confirm("", 409, "has changed since the preview").await?;
+
+    queues.alter("chores", "do", setting("payouts").into()).await?;
+    let page = plain.at(1).get(&format!("/queues/do/dead-letter?{fields}&step=preview")).await?;
+    page.is(400, "not a dead-letter topic")?;
+    let ended = plain.quipu("queue dead-letter do 0@1 --topic chores --yes").await;
+    ensure!(ended.is_err_and(|it| format!("{it:#}").contains("not a dead-letter topic")));
+
+    queues.alter("chores", "do", setting("{topic}.dlq").into()).await?;
+    Ok(())
 }
 
 async fn lists(plain: &Plain, filter: &str, offsets: &[u64]) -> Result<()> {

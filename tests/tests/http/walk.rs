@@ -188,7 +188,13 @@ pub(super) async fn every_route_shows_only_what_its_viewer_may_see(site: &Site) 
     let (admin, tenant, viewer) = (user("admin").await?, user("tenant").await?, user("vic").await?);
 
     // The administrator is first, so that a shared cache would be filled.
-    let pages = walk(&admin, "GET", "south").await?;
+    let mut pages = walk(&admin, "GET", "south").await?;
+    // Only a POST supplies the value of an edit.
+    let fields =
+        format!("letters=0@0&step=preview&value={}", encoded(&json!([HOSTILE]).to_string()));
+    let edit = admin.post("/dead-letters/south.fees.dlq/edit", &fields).await?;
+    ensure!(edit.tags().all(|(tag, _)| tag != "evil"), "{edit}");
+    pages.push(edit);
     let shown = pages.iter().filter(|it| it.text().contains(&format!("south-secret{HOSTILE}")));
     ensure!(shown.count() >= 5);
     // These appear only if the walk gets past a form, or finds data.

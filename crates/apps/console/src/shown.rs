@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use quipu_client::TimestampMs;
-pub(crate) use quipu_insight::text::{cut, quoted};
+pub(crate) use quipu_insight::text::{cut, operand, operands, quoted};
 use quipu_insight::{document, text};
 
 use crate::url::Url;
@@ -99,12 +99,6 @@ pub(crate) fn flags(name: &str, values: impl IntoIterator<Item: AsRef<str>>) -> 
     flags.collect()
 }
 
-/// The last word of a command, such that neither the shell nor `quipu` interprets it.
-pub(crate) fn operand(name: &str) -> String {
-    let separator = if name.starts_with('-') { "-- " } else { "" };
-    format!("{separator}{}", quoted(name))
-}
-
 pub(crate) fn link(url: &Url, name: &str) -> Markup {
     html! { a.name href=(url) { (name) } }
 }
@@ -150,5 +144,7 @@ mod tests {
             ["0", "999", "1,000", "120,400", "1,204,000"]
         );
         assert_eq!(["a.b", "a'; $(b)\n"].map(quoted), ["a.b", r"'a'\''; $(b) '"]);
+        assert_eq!(["a", "--servers=b"].map(operand), ["a", "-- --servers=b"]);
+        assert_eq!(operands(&["-a", "-b"]), "-- -a -b");
     }
 }

@@ -3,6 +3,7 @@
 use quipu_access::{Action, Permission};
 pub use quipu_audit::{InvalidLine, Kind, Line, Outcome, Record};
 use quipu_client::Result;
+use quipu_types::dead_letters;
 
 use crate::decode::{Decoder, Resolved};
 use crate::extent::Extent;
@@ -25,6 +26,8 @@ pub struct Selection {
     pub subject: Option<Subject>,
     /// Leaves out the housekeeping of flows, and attempts to create a topic that exists.
     pub hides_routine: bool,
+    /// Adds the commits that settle dead letters to `kinds`.
+    pub includes_settling: bool,
 }
 
 /// The owner of a history. Topics, groups and queues may have the same name.
@@ -43,7 +46,7 @@ pub struct Found {
 
 impl Selection {
     pub fn matches(&self, record: &Record) -> bool {
-        self.has_kind(&record.kind.to_string())
+        (self.has_kind(&record.kind.to_string()) || (self.includes_settling && is_settling(record)))
             && matches_pattern(self.principal.as_deref(), record.principal.as_deref())
             && matches_pattern(self.action.as_deref(), actions(record))
             && matches_pattern(self.target.as_deref(), targets(record))
@@ -69,7 +72,12 @@ impl Selection {
 
     fn select(&self, bytes: &[u8]) -> Option<Result<Line, InvalidLine>> {
         // Most of a log is traffic. A search for changes need not parse and hash it.
-        if stored_kind(bytes).is_some_and(|kind| kind != "lost" && !self.has_kind(kind)) {
+        let may_match = |kind: &str| match kind {
+            "lost" => true,
+            "commit" if self.includes_settling && names_dead_letters(bytes) => true,
+            _ => self.has_kind(kind),
+        };
+        if !stored_kind(bytes).is_none_or(may_match) {
             return None;
         }
         match Line::parse(bytes) {
@@ -102,16 +110,39 @@ impl Subject {
     }
 }
 
+/// Whether a record stands for a redrive or a discard of dead letters.
+pub fn is_settling(record: &Record) -> bool {
+    record.kind == Kind::Commit && record.group.as_deref() == Some(dead_letters::GROUP)
+}
+
+fn names_dead_letters(line: &[u8]) -> bool {
+    str::from_utf8(line).is_ok_and(|it| it.contains(dead_letters::GROUP))
+}
+
 fn is_routine(record: &Record) -> bool {
     let name = target(record).unwrap_or_default();
     match (record.operation.as_deref(), record.outcome) {
         (Some("CancelDelayed"), Outcome::Ok) => flows::of_topic(name).is_some(),
         (Some("DeclareQueue"), Outcome::Ok) => {
             topics(record).iter().any(|topic| flows::of_queue(topic, name).is_some())
+                && words(record).skip(1).all(is_set_by_flows)
         }
-        (Some("CreateTopic"), Outcome::Failed) => words(record).any(|it| it == "TOPIC_EXISTS:"),
+        (Some("CreateTopic"), Outcome::Failed) => error_codes(record).eq(["TOPIC_EXISTS"]),
         _ => false,
     }
+}
+
+/// Whether an argument of `DeclareQueue` is a start offset, or a setting that flows use.
+fn is_set_by_flows(argument: &str) -> bool {
+    argument == "max-deliveries=unlimited"
+        || argument.starts_with("types=")
+        || argument.starts_with(|it: char| it.is_ascii_digit())
+}
+
+/// The code of a failed call, and any imitations of one in its arguments or its message.
+fn error_codes(record: &Record) -> impl Iterator<Item = &str> {
+    let parts = record.detail.as_deref().unwrap_or_default().split("; ").skip(1);
+    parts.filter_map(|it| it.split(':').next()).filter(|it| !it.contains(char::is_lowercase))
 }
 
 /// The kind precedes every field whose text a caller chooses.
@@ -155,19 +186,29 @@ fn topics(record: &Record) -> Vec<&str> {
         return topics;
     }
 
-    if record.operation.as_deref() == Some("MovePartitions") {
-        topics.extend(record.detail.as_deref().and_then(|it| it.split('"').nth(1)));
-    }
-    for word in words(record) {
-        if let Some(("topic" | "topics", names)) = word.split_once('=') {
-            topics.extend(names.split(','));
-        } else if let Some((topic, partition)) = word.split_once('/')
-            && partition.starts_with(|it: char| it.is_ascii_digit())
-        {
-            topics.push(topic);
+    // A caller chooses the text of settings and of error messages, so only fixed places count.
+    let mut arguments = words(record);
+    match record.operation.as_deref().unwrap_or_default() {
+        "MovePartitions" => {
+            topics.extend(record.detail.as_deref().and_then(|it| it.split('"').nth(1)));
         }
+        "StartErasure" => {
+            if let Some(names) = arguments.nth(1).and_then(|it| it.strip_prefix("topics=")) {
+                topics.extend(names.split(','));
+            }
+        }
+        "ResetOffsets" | "DeleteOffsets" => topics.extend(arguments.map_while(topic_of_partition)),
+        operation if operation.ends_with("Queue") => {
+            let first = arguments.next().unwrap_or_default();
+            topics.extend(first.strip_prefix("topic=").or_else(|| topic_of_partition(first)));
+        }
+        _ => {}
     }
     topics
+}
+
+fn topic_of_partition(word: &str) -> Option<&str> {
+    word.split_once('/').map(|(topic, _)| topic)
 }
 
 fn words(record: &Record) -> impl Iterator<Item = &str> {
@@ -233,6 +274,9 @@ mod tests {
             ("MovePartitions", "operate", "topic \"a\": shard 2", [true, false, false]),
             ("StartErasure", "delete:b", "keys=1 topics=b,a", [true, false, false]),
             ("ResetOffsets", "reset:a", "b/0=7 a/1=3", [true, true, false]),
+            ("AlterTopic", "alter:c", "x topic=a a/0", [false, false, false]),
+            ("AlterQueue", "reset:c", "topic=c types=x topic=a a/0", [false, false, false]),
+            ("ResetOffsets", "reset:c", "c/0=1; MALFORMED: a/0", [false, false, false]),
             ("DeleteGroup", "forget:a", "", [false, true, false]),
             ("AbortTransaction", "reset:a", "", [false, false, false]),
             ("DeleteQueue", "forget:a", "topic=b; UNKNOWN_QUEUE", [false, false, true]),
@@ -256,6 +300,8 @@ mod tests {
             ("CancelDelayed", "publish:flow.a.events", "", Outcome::Denied, false),
             ("CancelDelayed", "publish:a", "", Outcome::Ok, false),
             ("DeclareQueue", "join:flow.a.timer", "topic=flow.a.events", Outcome::Ok, true),
+            ("DeclareQueue", "join:flow.a.b", "topic=flow.a.events lock=1h", Outcome::Ok, false),
+            ("CreateTopic", "create:a", "{; TOPIC_EXISTS: }; MALFORMED: a", Outcome::Failed, false),
             ("DeclareQueue", "join:b", "topic=flow.a.events", Outcome::Ok, false),
             ("CreateTopic", "create:a", "settings {}; TOPIC_EXISTS: a", Outcome::Failed, true),
             ("CreateTopic", "create:a", "settings {}", Outcome::Failed, false),

@@ -25,6 +25,18 @@ pub fn quoted(word: &str) -> String {
     format!("'{}'", word.replace(char::is_control, " ").replace('\'', r"'\''"))
 }
 
+/// The last word of a command, such that neither the shell nor `quipu` interprets it.
+pub fn operand(name: &str) -> String {
+    operands(&[name])
+}
+
+/// Like [`operand`], for several words.
+pub fn operands(names: &[&str]) -> String {
+    let separator = if names.iter().any(|it| it.starts_with('-')) { "-- " } else { "" };
+    let words = Vec::from_iter(names.iter().copied().map(quoted));
+    format!("{separator}{}", words.join(" "))
+}
+
 /// A size with a binary unit, such as `1.50 GiB`.
 pub fn bytes(count: u64) -> String {
     let power = count.max(1).ilog(1024);

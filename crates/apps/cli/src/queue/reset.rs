@@ -81,10 +81,13 @@ pub(super) async fn purge(
     }
 
     let dropped = counted(previews.iter().map(|it| it.dropped).sum::<u64>(), "record");
-    let kept = counted(previews.iter().map(|it| it.kept).sum::<u64>(), "delayed record");
+    let kept = match previews.iter().map(|it| it.kept).sum::<u64>() {
+        0 => "any delayed records".to_owned(),
+        count => format!("at least {}", counted(count, "delayed record")),
+    };
     let effect = match delayed {
         Delayed::Keep => {
-            format!("drops up to {dropped}, and keeps at least {kept} (see --delayed)")
+            format!("drops up to {dropped}, and keeps {kept} (see --delayed)")
         }
         Delayed::Drop => format!("drops {dropped}, including those that are not due"),
     };

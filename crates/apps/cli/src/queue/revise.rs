@@ -54,6 +54,7 @@ pub(super) async fn run(
     let queue = definition(queues, &records.queue).await?;
     // Report a missing permission before the scan, which can take long.
     queues.clone().validate_only(true).revise(&queue, 0, &[0], change.revision).await?;
+    let destination = change.destination(&queue).await?;
     let (offsets, mut report) = select(&change, Scan::new(queues, &queue, records)?).await?;
 
     if report.selected.is_empty() {
@@ -69,7 +70,7 @@ pub(super) async fn run(
         warn_of(queue_warning(&queue.topic, &queue.name));
     }
 
-    let effect = change.effect(&counted(report.remaining, "record"));
+    let effect = change.effect(&counted(report.remaining, "record"), destination.as_deref());
     let mut result: anyhow::Result<()> = Ok(());
     if report.remaining > 0 && is_confirmed(&queue, consent, &effect)? {
         result = tokio::select! {

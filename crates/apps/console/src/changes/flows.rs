@@ -23,6 +23,9 @@ const REQUEST_ID: &str = "request";
 
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
+    if !fits_form(&viewer.text("key")) {
+        return Err(Problem::invalid("key", "it has a control character: use `quipu flow`"));
+    }
     let signals = if viewer.text("verb") == "signal" {
         Box::pin(flow.get(&viewer.text("key"))).await?.signals
     } else {
@@ -38,6 +41,11 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
         Ok(preview(&instance, &verb, &carried))
     };
     change.run(act).await
+}
+
+/// A browser changes line breaks and NUL in a field, which would then name another instance.
+fn fits_form(key: &str) -> bool {
+    !key.contains(char::is_control)
 }
 
 fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {

@@ -126,6 +126,18 @@ fn edited(list: &[String], added: Option<String>, removed: Option<&str>) -> Vec<
     list
 }
 
+/// States how a command changes a list, because a link may have filled in its form.
+fn difference(noun: &str, before: &[String], after: &[String]) -> Markup {
+    let directions = [("adds", after, before), ("removes", before, after)];
+    html! {
+        @for (verb, list, other) in directions {
+            @for name in list.iter().filter(|it| !other.contains(it)) {
+                (Tone::Warning.notice(format!("The command below {verb} the {noun} {name}.")))
+            }
+        }
+    }
+}
+
 /// A menu of names, of which none is chosen at first.
 fn name_choice(viewer: &Viewer, label: &str, parameter: &str, names: &[String]) -> Markup {
     let mut options = vec![("", "None")];

@@ -60,6 +60,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         outcome: viewer.word("outcome"),
         subject: None,
         hides_routine: show.is_empty() && !viewer.has("action"),
+        includes_settling: *kinds == CHANGES,
     };
 
     let head = html! {
@@ -71,8 +72,25 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 a href=(viewer.url(&VIEW[1..]).with("show", "routine")) { "Show them" }
             }
         }
+        (omissions(&viewer.url(&VIEW[1..]), &wanted))
     };
     reply(viewer, "Audit", &head, &wanted).await
+}
+
+/// What a list of changes lacks. `audit` is the page Audit with the same filters.
+fn omissions(audit: &Url, wanted: &Selection) -> Markup {
+    html! {
+        @if wanted.includes_settling {
+            p.progress {
+                span {
+                    "Publishing, requests to sagas, and commits that move a group forwards are "
+                    "left out. Dead letters appear only if the oldest open one of their partition "
+                    "was among them, and those offsets may include what others settled before."
+                }
+                a href=(audit.with("show", "traffic")) { "Show reads and writes" }
+            }
+        }
+    }
 }
 
 fn filters(viewer: &Viewer) -> Markup {
@@ -273,22 +291,26 @@ fn cells(found: &Found) -> Vec<Markup> {
     row![call, record.principal.as_deref().unwrap_or_default(), object, shown::time(record.time)]
 }
 
-/// The details without the credential and without hashes.
+/// The details without the credential and without the hash of a ticket.
 fn details(record: &Record) -> String {
     let mut details = audit::details(&Record { credential: None, ..record.clone() });
     if record.detail.is_some() {
         // The arguments come first, because the text is cut.
         details.rotate_right(1);
     }
-    let without_hash = |text: &str| {
-        Vec::from_iter(text.split(' ').filter(|it| !it.starts_with("hash="))).join(" ")
-    };
-    Vec::from_iter(details.iter().map(String::as_str).map(without_hash)).join("; ")
+    if record.operation.as_deref() == Some("CancelDelayed")
+        && let Some(arguments) = details.first_mut()
+    {
+        let words = arguments.split(' ').filter(|it| !it.starts_with("hash="));
+        *arguments = Vec::from_iter(words).join(" ");
+    }
+    details.join("; ")
 }
 
 fn action(record: &Record) -> String {
     match (&record.operation, audit::action(record)) {
         _ if record.kind == Kind::Lost => "audit records were lost".to_owned(),
+        _ if audit::is_settling(record) => "Redrive or discard".to_owned(),
         (Some(operation), _) => operation.clone(),
         (None, Some(action)) if record.kind == Kind::Denial => action.to_owned(),
         (None, _) => record.kind.to_string(),

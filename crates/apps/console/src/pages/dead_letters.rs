@@ -15,7 +15,7 @@ use crate::assets::icon;
 use crate::letters::{Cause, Letters, PARAMETERS, editable};
 use crate::parts::{self, ROWS, Tab, Tone, row};
 use crate::url::Url;
-use crate::viewer::{Refresh, Reply, Style, Viewer};
+use crate::viewer::{READ_AUDIT, Refresh, Reply, Style, Viewer};
 use crate::{picks, shown};
 
 /// Number of dead letters that are listed for each error, unless the viewer selects that error.
@@ -69,7 +69,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let command = if name.is_empty() {
         "quipu dlq list".to_owned()
     } else {
-        format!("quipu dlq show {}", shown::quoted(name))
+        format!("quipu dlq show {}", shown::operand(name))
     };
 
     let listed = topics.iter().filter(|(topic, open)| *open > 0 || *topic == name).take(ROWS);
@@ -97,8 +97,12 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(next_part(viewer, letters).with("redirects", redirects + 1)));
     }
 
+    let has_history = !name.is_empty() && viewer.session.may(READ_AUDIT).await;
+    let history = html! {
+        @if has_history { a.button href=(Url::topic(name).join("history")) { "History" } }
+    };
     let body = html! {
-        (parts::header(None, "Dead letters", &command, ""))
+        (parts::header(None, "Dead letters", &command, history))
         (parts::incomplete_notice(&summary))
         @if name.is_empty() {
             @if summary.is_complete() { (empty_notice()) }

@@ -105,13 +105,15 @@ fn others(findings: &[Finding], since: &Troubles) -> Markup {
         }
     }
     let urgent_count = findings.iter().filter(|it| it.severity != Severity::Note).count();
+    let are_all_urgent = urgent_count == findings.len();
+    let noun = if are_all_urgent { "other problem" } else { "other finding" };
 
     html! {
         @if !findings.is_empty() {
             details.more {
                 summary {
-                    (shown::counted(findings.len(), "other finding"))
-                    @if urgent_count > 0 {
+                    (shown::counted(findings.len(), noun))
+                    @if urgent_count > 0 && !are_all_urgent {
                         ", including " (shown::counted(urgent_count, "problem"))
                     }
                 }
@@ -312,7 +314,7 @@ mod tests {
     #[test]
     fn findings_that_are_not_shown_are_counted() {
         let text = text_of(&twenty(&group(1, 60_000, &[10.0; 5])));
-        assert!(text.contains("19 other findings, including 19 problems"), "{text}");
+        assert!(text.contains("19 other problems<"), "{text}");
         assert!(text.contains("And 14 more about"), "{text}");
     }
 }

@@ -60,7 +60,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
 
-    let command = format!("quipu group describe {}", shown::quoted(name));
+    let command = format!("quipu group describe {}", shown::operand(name));
     let lag = shown::if_known(figures.is_complete, shown::number(figures.lag));
     let oldest = if figures.lag > 0 { shown::age(figures.lag_ms) } else { "–".to_owned() };
     let columns = [

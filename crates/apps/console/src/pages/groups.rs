@@ -139,7 +139,7 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
             "groups",
             title,
             "A group remembers how far a service has read.",
-            &format!("quipu sub {topic} --group billing"),
+            &format!("quipu sub --group billing {}", shown::operand(topic)),
         );
     }
 

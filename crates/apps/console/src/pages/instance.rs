@@ -66,7 +66,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (shown::counted(instance.history.len(), "event"))
         }
     };
-    let command = format!("quipu flow get {}", shown::quoted(id));
+    let command = format!("quipu flow get {}", shown::operand(id));
     let is_past_pivot = instance.is_past_pivot && !state.is_finished();
     let pivot = if is_past_pivot { "past the point of no return" } else { "" };
 

@@ -146,7 +146,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         row![label, shown::number(reason.records), reason.why]
     });
     let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
-    let command = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
+    let command = format!("quipu queue describe --topic={topic} {}", shown::operand(name));
 
     let body = html! {
         (parts::header(Some(("Queues", "/queues")), name, &command, buttons))

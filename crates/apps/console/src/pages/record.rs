@@ -52,8 +52,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     );
 
     let command = format!(
-        "quipu replay {} -p {} --from {} -n 1 -o json",
-        record.topic, record.partition, record.offset
+        "quipu replay -p {} --from {} -n 1 -o json {}",
+        record.partition,
+        record.offset,
+        shown::operand(&record.topic)
     );
     let body = html! {
         article #record {

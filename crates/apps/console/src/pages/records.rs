@@ -601,7 +601,7 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
                         "topics",
                         "No records yet",
                         "Publish one with the button above, or from a shell.",
-                        &format!("quipu pub {} '{{\"amount\":120}}'", viewer.name),
+                        &format!("quipu pub {} '{{\"amount\":120}}'", shown::operand(&viewer.name)),
                     ))
                 }
             } @else if next.is_none() && !rest.is_empty() {

@@ -110,7 +110,7 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
     let needs = [format!("alter:schema.{name}")];
     let change = viewer.button("Change compatibility", Style::Plain, &url, &needs).await;
     let buttons = html! { (change) (register) };
-    let command = format!("quipu schema show {}", shown::quoted(name));
+    let command = format!("quipu schema show {}", shown::operand(name));
     let references = shown::list(source.references.iter().map(|it| {
         shown::link(&Url::subject(&it.subject).with("version", it.version), &it.subject)
     }));

@@ -103,7 +103,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
     rows.truncate(ROWS);
 
     let records = html! { a.button href=(Url::topic(name)) { "All records" } };
-    let command = format!("quipu stream read {name} STREAM");
+    let command = format!("quipu stream read {} STREAM", shown::operand(name));
     let columns = ["Stream", "Revision|num s", "Last event", "Time|time mono"];
     let body = html! {
         (parts::header(Some(("Stores", "/stores")), name, &command, records))
@@ -120,7 +120,7 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
                 "stores",
                 "No streams yet",
                 "The first event of a name creates its stream.",
-                &format!("quipu stream append {name} 7f3a '{{}}' --type Created"),
+                &format!("quipu stream append --type Created {} 7f3a '{{}}'", shown::operand(name)),
             ))
         } @else if !rows.is_empty() {
             (parts::table("Streams", &columns, rows))
@@ -170,7 +170,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
     let url = Url::stream(store, &name);
     let last = events.last().and_then(Record::revision).unwrap_or(head);
     let schemas = viewer.session.decoder.resolve(&events).await;
-    let command = format!("quipu stream read {store} {}", shown::quoted(&name));
+    let command = format!("quipu stream read {}", shown::operands(&[store, &name]));
 
     let body = html! {
         (parts::header(Some((store, &Url::store(store).to_string())), &name, &command, ""))

@@ -80,8 +80,9 @@ async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &S
         Tab { label: html! { (label) }, url, is_current }
     });
 
+    let command = format!("quipu {verb} {}", shown::operand(name));
     html! {
-        (parts::header(Some(("Topics", "/topics")), name, &format!("quipu {verb} {name}"), buttons))
+        (parts::header(Some(("Topics", "/topics")), name, &command, buttons))
         @if topic.awaits_approval() {
             (Tone::Warning.notice(html! {
                 "This topic accepts no events until it is approved: "

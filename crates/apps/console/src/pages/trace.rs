@@ -87,7 +87,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 fn reply(id: &str, results: &Markup) -> Result<Reply> {
-    let command = format!("quipu trace {} --since all", shown::quoted(id));
+    let command = format!("quipu trace --since all {}", shown::operand(id));
     let header = parts::header(Some(("Trace", "/search")), id, &command, "");
     Reply::page("Trace", Refresh::Never, html! { (header) (results) })
 }

@@ -7,6 +7,7 @@ use quipu_client::{Admin, GroupDescription, GroupPartition};
 use quipu_types::dead_letters;
 
 use super::finding::{Finding, Place, Severity};
+use crate::text::operand;
 
 /// Number of groups that are described concurrently.
 const DESCRIBES_IN_FLIGHT: usize = 16;
@@ -118,8 +119,9 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
                  partition: it shows no lag, and reads nothing there"
             ),
             format!(
-                "stop its members, then choose where it continues: quipu group reset {name} \
-                 --topic {topic} --to start (or --to end)"
+                "stop its members, then choose where it continues: quipu group reset \
+                 --topic {topic} --to start {} (or --to end)",
+                operand(name)
             ),
         ));
     }
@@ -169,7 +171,10 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
              moment ago",
             crate::text::counted(now.members, "member")
         ),
-        format!("quipu group stuck {name} shows where; the log of its service shows why"),
+        format!(
+            "quipu group stuck {} shows where; the log of its service shows why",
+            operand(name)
+        ),
     ))
 }
 

@@ -5,7 +5,7 @@ use quipu_client::{Admin, Transaction, TransactionState};
 
 use super::finding::{Finding, Place, Severity};
 use super::groups::STUCK_AFTER_MS;
-use crate::text::{duration, quoted};
+use crate::text::{duration, operand};
 
 /// Age at which an unfinished transaction is more than a note. Flink keeps a transaction open from
 /// one checkpoint to the next, which can take minutes. The alert `TransactionStuck` has this limit
@@ -34,7 +34,7 @@ pub(super) fn finding(transaction: &Transaction) -> Option<Finding> {
              producer if that has died. To discard its records, which a Flink job does not write \
              again: quipu transaction abort {}",
             duration(transaction.timeout_ms.into()),
-            quoted(&transaction.id)
+            operand(&transaction.id)
         )
     } else {
         "its result cannot reach a partition or a group, so make their shards available again; \

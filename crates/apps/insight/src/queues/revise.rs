@@ -5,9 +5,11 @@
 
 use futures::future::join_all;
 use quipu_client::queue::{
-    Locked, Queue, QueueEntryState, Queues, ReviseOutcome, Revision, UnsettledRecord, Verb,
+    Locked, Queue, QueueEntryState, QueueSettings, Queues, ReviseOutcome, Revision,
+    UnsettledRecord, Verb,
 };
 use quipu_client::{Client, Error, Result};
+use quipu_types::dead_letters::{GROUP, topic_of};
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_worker::{DeadLetterWriter, Failure};
 
@@ -80,11 +82,32 @@ impl Reviser {
         Ok(revised.outcomes)
     }
 
+    /// The topic that gets the dead letters, if there are any. Ask before [`Self::revise`].
+    ///
+    /// Whoever declares a queue chooses this topic, and it is written with the operator's rights. So
+    /// a topic of ordinary events is refused.
+    pub async fn destination(&self, queue: &Queue) -> Result<Option<String>> {
+        let Some(dead_letters) = &self.dead_letters else { return Ok(None) };
+        let default = QueueSettings::default().dead_letters;
+        let template = queue.settings.get("dead-letters").unwrap_or(&default);
+        let topic = topic_of(template, &queue.topic).map_err(Error::invalid)?;
+        if Box::pin(dead_letters.belong_in(&topic)).await? {
+            return Ok(Some(topic));
+        }
+        Err(Error::invalid(format!(
+            "the queue sends its dead letters to {topic}, which is not a dead-letter topic, so \
+             nothing was published: set its `dead-letters` to a name with the word dlq"
+        )))
+    }
+
     /// Worded to follow "this" in a confirmation. `records` is a text such as `3 records`.
-    pub fn effect(&self, records: &str) -> String {
+    pub fn effect(&self, records: &str, destination: Option<&str>) -> String {
         match self.revision.verb {
             Verb::Drop => format!("drops {records}, which this queue then never delivers"),
-            Verb::DeadLetter => format!("moves {records} to the dead-letter topic"),
+            Verb::DeadLetter => {
+                let topic = destination.expect("dead letters have a destination");
+                format!("moves {records} to the topic {topic}, with your right to publish")
+            }
             Verb::Run => format!("ends the delay or pause of {records}"),
         }
     }
@@ -99,6 +122,7 @@ impl Reviser {
 }
 
 struct DeadLetters {
+    client: Client,
     queues: Queues,
     writer: DeadLetterWriter,
     failure: Failure,
@@ -107,7 +131,23 @@ struct DeadLetters {
 impl DeadLetters {
     fn new(client: &Client, reason: String) -> Result<Self> {
         let writer = DeadLetterWriter::new(client)?;
-        Ok(Self { queues: client.queues(), writer, failure: Failure::new(ERROR_TYPE, reason) })
+        Ok(Self {
+            client: client.clone(),
+            queues: client.queues(),
+            writer,
+            failure: Failure::new(ERROR_TYPE, reason),
+        })
+    }
+
+    /// Whether a topic is named for dead letters, or is registered as holding some.
+    async fn belong_in(&self, topic: &str) -> Result<bool> {
+        if topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq")) {
+            return Ok(true);
+        }
+        match self.client.admin().fetch_offsets(GROUP).await {
+            Err(error) if error.is_not_found() => Ok(false),
+            positions => Ok(positions?.keys().any(|it| *it.topic == *topic)),
+        }
     }
 
     /// Stores the dead letter of each record, and acks the records for which that succeeded.

@@ -6,7 +6,7 @@
 
 use axum::http::StatusCode;
 use bytes::Bytes;
-use maud::html;
+use maud::{Markup, html};
 use quipu_client::{Record, RecordHeader, Start, TimestampMs, TopicId};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::{Decoded, Form};
@@ -69,7 +69,9 @@ pub(crate) async fn edit(viewer: &Viewer) -> Result<Reply> {
         editable(&letter, value.as_ref()).map_err(|why| Problem::invalid("letters", why))?;
     Box::pin(dead_letters.check_edit(&letter, audience(viewer))).await?;
 
-    let text = viewer.query.values("value").next().unwrap_or_else(|| readable(before));
+    // A link must not supply the correction.
+    let typed = viewer.query.values("value").next().filter(|_| viewer.is_post);
+    let text = typed.unwrap_or_else(|| readable(before));
     let fields = html! {
         @if let Some(error) = &letter.error {
             p.error { (shown::cut(error, 500)) }
@@ -190,6 +192,8 @@ impl Edit<'_> {
             return Ok(Outcome::Preview(Tone::Note.notice(text), None));
         }
 
+        let key = Box::pin(self.viewer.session.decoder.try_resolve(edited)).await?.key(edited);
+        let is_forgeable = self.viewer.query.values("source").next().is_some();
         let preview = html! {
             @if let Some(problem) = failure {
                 (parts::problem(problem))
@@ -199,12 +203,18 @@ impl Edit<'_> {
             dl {
                 dt { "Topic" }
                 dd.mono { (self.source) }
+                dt { "Key" }
+                dd.mono { (key.as_ref().map_or("none", |it| it.text.as_str())) }
                 dt { "Failed in" }
                 dd.mono { (self.letter.group.as_deref().unwrap_or("unknown, so all groups get it")) }
                 @if let Form::Schema { id, format } = &after.form {
                     dt { "Encoding" }
                     dd { (format_name(*format)) " with schema " (id) }
                 }
+            }
+            details.more open[is_forgeable] {
+                summary { "The whole event" }
+                (whole(edited, &after))
             }
             (audience_notes(self.viewer))
             p.muted {
@@ -217,6 +227,26 @@ impl Edit<'_> {
             (hidden("since", since))
         };
         Ok(Outcome::Preview(preview, Some("Redrive the corrected event".to_owned())))
+    }
+}
+
+/// The value, and the headers other than those that describe the failure.
+fn whole(event: &Record, value: &Decoded) -> Markup {
+    let headers = event.headers.iter().filter(|it| !it.key().starts_with("quipu-dlq-"));
+    html! {
+        dl {
+            dt { "Value" }
+            dd.mono { (value.text) }
+            dt { "Headers" }
+            dd.mono {
+                @for header in headers {
+                    div {
+                        (header.key())
+                        @if let Some(bytes) = header.value() { "=" (String::from_utf8_lossy(bytes)) }
+                    }
+                }
+            }
+        }
     }
 }
 

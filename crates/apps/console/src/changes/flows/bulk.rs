@@ -9,7 +9,7 @@ use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect;
 use quipu_workflow::{Filter, Flow, FlowState, Status, Summary, Verb};
 
-use super::{REQUEST_ID, details, dialog, parse_verb, signal_warning};
+use super::{REQUEST_ID, details, dialog, fits_form, parse_verb, signal_warning};
 use crate::changes::{Outcome, hidden};
 use crate::oidc::random_text;
 use crate::pages::flows::{PICK_VERBS, accepts, filter, status};
@@ -122,6 +122,17 @@ impl Bulk<'_> {
         let is_picked = self.viewer.has(filter::PICKED);
         let (instances, notice) =
             if is_picked { self.picked().await? } else { self.matching().await? };
+        let (instances, unfit): (Vec<_>, Vec<_>) =
+            instances.into_iter().partition(|it| fits_form(&it.key));
+        let notice = html! {
+            (notice)
+            @if !unfit.is_empty() {
+                (Tone::Warning.notice(format!(
+                    "Left out: {} with a control character in the key. Use the command line.",
+                    shown::counted(unfit.len(), "instance")
+                )))
+            }
+        };
         if instances.is_empty() {
             let text = html! { p { "No unfinished instance matches." } (notice) };
             return Ok(Outcome::Preview(text, None));

@@ -23,6 +23,9 @@ pub(crate) async fn start(viewer: &Viewer) -> Result<Reply> {
         (input("Tenant", "tenant", &viewer.text("tenant"), "none"))
     };
     let act = async |is_confirmed: bool| {
+        if !may_read(viewer, &flow).await {
+            viewer.require(&format!("request:{}/start", flow.store())).await?;
+        }
         let data = parse_json(viewer, "input")?.unwrap_or_else(|| json!({}));
         if is_confirmed {
             return Box::pin(apply(viewer, &flow, &data)).await;
@@ -40,21 +43,38 @@ fn key_of(viewer: &Viewer, request_id: &str) -> String {
     }
 }
 
+/// A starter needs only the permission to request a start.
+async fn may_read(viewer: &Viewer, flow: &Flow) -> bool {
+    let events = format!("subscribe:{}", flow.store());
+    let definition = format!("subscribe:flow.{}.definition", flow.name());
+    viewer.session.may(&events).await && viewer.session.may(&definition).await
+}
+
+async fn exists(flow: &Flow, key: &str) -> Result<bool> {
+    match flow.status(key).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Some(ErrorCode::UnknownInstance) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 async fn preview(viewer: &Viewer, flow: &Flow, data: &Value) -> Result<Outcome> {
-    let (version, definition) = flow.definition().await?;
     let request_id = random_text();
     let key = key_of(viewer, &request_id);
-    match flow.status(&key).await {
-        Err(error) if error.code() == Some(ErrorCode::UnknownInstance) => {}
-        Err(error) => return Err(error.into()),
-        Ok(_) => {
+    let (version, warning) = if may_read(viewer, flow).await {
+        let (version, definition) = flow.definition().await?;
+        if exists(flow, &key).await? {
             let link = shown::link(&Url::instance(flow.name(), &key), &key);
             let text = html! { "The instance " (link) " exists. Use another key." };
             return Ok(Outcome::Preview(Tone::Warning.notice(text), None));
         }
-    }
+        let steps = Vec::from_iter(definition.outline().into_iter().map(|it| it.id)).join(", ");
+        (Some(version), format!("This runs the steps of version {version}: {steps}."))
+    } else {
+        let text = "This runs the latest version, unless the key is in use. You may read neither.";
+        (None, text.to_owned())
+    };
 
-    let steps = Vec::from_iter(definition.outline().into_iter().map(|it| it.id)).join(", ");
     let preview = html! {
         dl {
             dt { "Key" }
@@ -66,16 +86,17 @@ async fn preview(viewer: &Viewer, flow: &Flow, data: &Value) -> Result<Outcome> 
                 dd { (viewer.text("tenant")) }
             }
         }
-        (Tone::Warning.notice(format!("This runs the steps of version {version}: {steps}.")))
-        (hidden("version", version))
+        (Tone::Warning.notice(warning))
+        @if let Some(version) = version { (hidden("version", version)) }
         (hidden(REQUEST_ID, &request_id))
     };
     Ok(Outcome::Preview(preview, Some("Start".to_owned())))
 }
 
 async fn apply(viewer: &Viewer, flow: &Flow, data: &Value) -> Result<Outcome> {
-    let (version, _) = flow.definition().await?;
-    if viewer.get::<u64>("version")? != Some(version) || !viewer.has(REQUEST_ID) {
+    let is_reader = may_read(viewer, flow).await;
+    let version = if is_reader { Some(flow.definition().await?.0) } else { None };
+    if viewer.get::<u64>("version")? != version || !viewer.has(REQUEST_ID) {
         let why = "the flow has changed since the preview, so nothing was started: preview again";
         return Err(Problem::invalid("version", why).status(StatusCode::CONFLICT));
     }
@@ -92,5 +113,5 @@ async fn apply(viewer: &Viewer, flow: &Flow, data: &Value) -> Result<Outcome> {
         Some(_) => format!("Started {}.", sent.id),
         None => format!("The start of {} is stored. A worker will accept or reject it.", sent.id),
     };
-    Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))))
+    Ok(Outcome::done(text, is_reader.then(|| Url::instance(flow.name(), &key))))
 }

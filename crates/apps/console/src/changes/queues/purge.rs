@@ -37,12 +37,13 @@ pub(crate) async fn purge(viewer: &Viewer) -> Result<Reply> {
 async fn preview(viewer: &Viewer, queue: &Queue, delayed: Delayed) -> Result<Outcome> {
     let previews = viewer.client().queues().preview_purge(queue, delayed).await?;
     let dropped = shown::counted(previews.iter().map(|it| it.dropped).sum::<u64>(), "record");
-    let kept = shown::counted(previews.iter().map(|it| it.kept).sum::<u64>(), "delayed record");
+    let kept = previews.iter().map(|it| it.kept).sum::<u64>();
     let preview = html! {
         (Tone::Warning.notice(html! {
             "This drops up to " (dropped) ", including locked ones, and "
             @if delayed == Delayed::Keep {
-                "keeps at least " (kept)
+                "keeps any delayed records"
+                @if kept > 0 { " (at least " (shown::number(kept)) ")" }
             } @else {
                 "those that are not due"
             }

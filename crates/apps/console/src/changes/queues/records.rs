@@ -3,6 +3,7 @@
 //! The preview finds the records, and the change acts on exactly those. Both work in steps. The form
 //! holds their state: `span` lists the records that remain, and `done` and `skipped` count the others.
 
+use axum::http::StatusCode;
 use maud::{Markup, html};
 use quipu_client::ErrorCode;
 use quipu_client::queue::{Queue, QueueEntryState, ReviseOutcome, Span, UnsettledRecord};
@@ -37,6 +38,8 @@ struct Work<'v> {
     queue: Queue,
     /// `None` for [`Verb::Cancel`], which acts on the topic.
     reviser: Option<Reviser>,
+    /// The topic that gets the dead letters.
+    destination: Option<String>,
     spans: Vec<Span>,
     done: u64,
     skipped: u64,
@@ -104,8 +107,21 @@ impl<'v> Work<'v> {
             Verb::Cancel => None,
         };
 
-        let mut work =
-            Self { viewer, verb, queue, reviser, spans: Vec::new(), done: 0, skipped: 0 };
+        let destination = match &reviser {
+            Some(reviser) => reviser.destination(&queue).await?,
+            None => None,
+        };
+
+        let mut work = Self {
+            viewer,
+            verb,
+            queue,
+            reviser,
+            destination,
+            spans: Vec::new(),
+            done: 0,
+            skipped: 0,
+        };
         // A link must not add records to those that its filter selects.
         if viewer.is_post {
             work.spans = viewer.query.all("span")?;
@@ -162,7 +178,7 @@ impl<'v> Work<'v> {
 
         let records = self.remaining();
         let effect = match &self.reviser {
-            Some(reviser) => reviser.effect(&records),
+            Some(reviser) => reviser.effect(&records, self.destination.as_deref()),
             None => format!("withdraws {records} from every queue of {}", self.queue.topic),
         };
         let positions = self.spans.iter().take(SHOWN_SPANS_MAX).map(|it| html! { (it) });
@@ -185,6 +201,10 @@ impl<'v> Work<'v> {
     async fn apply(mut self) -> Result<Outcome> {
         if self.spans.is_empty() {
             return Err(Problem::invalid("span", "preview the change first"));
+        }
+        if self.viewer.word("destination") != self.destination {
+            let why = "the queue's dead-letter topic has changed since the preview: start again";
+            return Err(Problem::invalid("destination", why).status(StatusCode::CONFLICT));
         }
         for _ in 0..BATCHES_MAX {
             // A batch is safe to repeat, so the form keeps the remaining records after a failure.
@@ -269,6 +289,7 @@ impl<'v> Work<'v> {
         html! {
             @if !self.verb.has_fields() { (self.viewer.hidden(&PARAMETERS)) }
             (id_field(&self.queue))
+            @if let Some(topic) = &self.destination { (hidden("destination", topic)) }
             (hidden("done", self.done))
             (hidden("skipped", self.skipped))
             @for span in &self.spans { (hidden("span", span)) }

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use quipu_client::Role;
 use quipu_gateway::Result;
 
-use super::{edited, name_choice, paged, recipe, role_link, tab, tools};
+use super::{difference, edited, name_choice, paged, recipe, role_link, tab, tools};
 use crate::parts::{self, Tone, row};
 use crate::shown;
 use crate::url::Url;
@@ -91,6 +91,8 @@ fn editor(viewer: &Viewer, name: &str, role: &Role) -> Markup {
             (name_choice(viewer, "No longer deny", "remove-deny", &role.deny))
             button.button { "Show the command" }
         }
+        (difference("permission", &role.allow, &allow))
+        (difference("denial", &role.deny, &deny))
         (recipe("Set exactly these rules", &command))
     }
 }

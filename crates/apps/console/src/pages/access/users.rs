@@ -5,8 +5,8 @@ use quipu_client::{RolesAndUsers, User, UserGroup};
 use quipu_gateway::Result;
 
 use super::{
-    Administrators, edited, issuer, name_choice, paged, recipe, role_links, tab, tokens, tools,
-    user_link,
+    Administrators, difference, edited, issuer, name_choice, paged, recipe, role_links, tab,
+    tokens, tools, user_link,
 };
 use crate::parts::{self, Tone, row};
 use crate::shown;
@@ -103,6 +103,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (name_choice(viewer, "Remove a role", "remove", &held))
             button.button { "Show the command" }
         }
+        (difference("role", &held, &wanted))
         (recipe("Set exactly these roles", &set_command("user", &name, &wanted)))
         (recipes(&name, user, is_enabled))
     };

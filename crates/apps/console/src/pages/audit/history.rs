@@ -1,10 +1,10 @@
 //! The tab History of a topic, a group and a queue: its changes in the audit log.
 
-use maud::html;
+use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::audit::{Selection, Subject};
 
-use super::{command, is_continued, reply, tabs};
+use super::{command, is_continued, omissions, reply, tabs};
 use crate::pages::topic::TopicPage;
 use crate::parts;
 use crate::url::Url;
@@ -17,7 +17,7 @@ pub(crate) async fn topic(viewer: &Viewer) -> Result<Reply> {
     } else {
         Box::pin(TopicPage::load(viewer, "audit tail --kind admin --target")).await?.head
     };
-    reply(viewer, &viewer.name, &head, &wanted).await
+    history(viewer, &head, &wanted).await
 }
 
 pub(crate) async fn group(viewer: &Viewer) -> Result<Reply> {
@@ -39,7 +39,13 @@ async fn page(viewer: &Viewer, list: &str, list_path: &str, subject: Subject) ->
         (parts::header(Some((list, list_path)), name, &command(viewer, &wanted), ""))
         (tabs(viewer, &Url::new(list_path).join(name), topic.as_deref()).await)
     };
-    reply(viewer, name, &head, &wanted).await
+    history(viewer, &head, &wanted).await
+}
+
+async fn history(viewer: &Viewer, head: &Markup, wanted: &Selection) -> Result<Reply> {
+    let audit = Url::new("/audit").with("target", &viewer.name);
+    let head = html! { (head) (omissions(&audit, wanted)) };
+    Box::pin(reply(viewer, &viewer.name, &head, wanted)).await
 }
 
 fn changes_of(viewer: &Viewer, subject: Subject) -> Selection {
@@ -47,6 +53,7 @@ fn changes_of(viewer: &Viewer, subject: Subject) -> Selection {
         kinds: vec!["admin".to_owned(), "rewind".to_owned()],
         target: Some(viewer.name.clone()),
         subject: Some(subject),
+        includes_settling: true,
         ..Selection::default()
     }
 }

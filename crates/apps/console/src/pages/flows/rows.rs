@@ -59,7 +59,7 @@ async fn error_text(flow: &Flow, instance: &Summary, deadline: Instant) -> Marku
 
 fn cells(flow: &Flow, instance: &Summary, error: &Markup, now: TimestampMs) -> Vec<Markup> {
     let key = &instance.key;
-    let check_box = if is_pickable(instance) {
+    let check_box = if is_pickable(instance) && !key.contains(char::is_control) {
         picks::check_box(key, key)
     } else {
         // The first cell identifies the row.

@@ -58,7 +58,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         parts::table("Records", &COLUMNS[1..], rows.iter_mut().map(|cells| cells.split_off(1)))
     };
 
-    let command = format!("quipu queue records {} --topic {topic}", shown::quoted(name));
+    let command = format!("quipu queue records --topic={topic} {}", shown::operand(name));
     let body = html! {
         (parts::header(Some(("Queues", "/queues")), name, &command, ""))
         (audit::tabs(viewer, &Url::new("/queues").join(name), Some(topic.as_str())).await)
