@@ -92,8 +92,11 @@ pub(super) async fn a_queue_is_changed_as_previewed(plain: &Plain) -> Result<()>
     let purge = preview(plain, "/queues/do/purge", "topic=chores", "Drop up to").await?;
     plain.publish([super::numbered("chores", 7)]).await?;
     purge.confirm("do", 200, "Purged").await?;
-    lists(plain, "&range=0@2+0@6..", &[6, 7]).await?;
-    lists(plain, "&next=0@7", &[7]).await
+    // The markers of the changes have offsets too.
+    let records = super::read_all(&plain.client, "chores").await?;
+    let last = records.last().expect("a record was published").offset.get();
+    lists(plain, "&range=0@2+0@6..", &[6, last]).await?;
+    lists(plain, "&next=0@7", &[last]).await
 }
 
 async fn lists(plain: &Plain, filter: &str, offsets: &[u64]) -> Result<()> {
