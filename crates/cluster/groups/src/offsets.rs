@@ -269,23 +269,25 @@ impl Coordinator {
         None
     }
 
-    /// The positions that this node's replica has applied, with 0 where the group has none.
-    pub fn applied_offsets(
+    /// The positions that this node's replica has applied, each as `convert` returns it.
+    pub fn applied_positions<T>(
         &self,
         group: &str,
         partitions: impl Iterator<Item = PartitionId>,
-    ) -> Vec<Offset> {
+        convert: impl Fn(&CommittedOffset) -> T,
+    ) -> BTreeMap<PartitionId, T> {
+        let partitions: BTreeSet<_> = partitions.collect();
         let shard = self
             .node
             .image()
             .coordinator_shard(group)
             .and_then(|shard| self.node.shards.get(shard));
         let Some((shard, name)) = shard.zip(GroupName::new(group).ok()) else {
-            return partitions.map(|_| Offset::ZERO).collect();
+            return BTreeMap::new();
         };
         shard.groups().read(|groups| {
-            let stored = |partition| Some(groups.group(&name)?.offset(partition)?.offset);
-            partitions.map(|partition| stored(partition).unwrap_or(Offset::ZERO)).collect()
+            let stored = |id| Some((id, convert(groups.group(&name)?.offset(id)?)));
+            partitions.into_iter().filter_map(stored).collect()
         })
     }
 

@@ -12,6 +12,7 @@ mod backup;
 mod browser;
 mod cancel;
 mod cluster;
+mod commit_audit;
 mod dead_letters;
 mod erasure;
 mod group_views;

@@ -79,6 +79,7 @@ async fn a_node_records_what_its_callers_do() -> Result<()> {
         case_114_repeated_denials_are_merged
         an_act_is_recorded_with_its_outcome_and_its_rule
         the_offsets_that_a_user_published_read_and_committed_are_recorded
+        a_dead_letter_is_attributed_to_the_user_who_settled_it
         case_107_no_client_changes_the_audit_topic
         only_a_rule_that_names_the_audit_topic_allows_reading_it
     }
@@ -178,6 +179,37 @@ async fn the_offsets_that_a_user_published_read_and_committed_are_recorded(
     }
     let rewound = records_of(site, "clerk", Kind::Rewind).await?;
     ensure!(ranges(&rewound) == [(1, 4)] && has(&rewound[0].group, "clerk"), "{rewound:?}");
+    Ok(())
+}
+
+async fn a_dead_letter_is_attributed_to_the_user_who_settled_it(site: &Site) -> Result<()> {
+    let id = site.topic("fines.dlq").await?;
+    for _ in 0..4 {
+        site.publish("fines.dlq", "a letter").await?;
+    }
+    let rules = ["join:quipu.dlq", "subscribe:fines.dlq"];
+    let ada = site.user("ada", &rules, &[]).await?;
+    let ben = site.user("ben", &rules, &[]).await?;
+    let settle = |first_open, above: &str| {
+        let mut request = requests::commit("quipu.dlq", &id, first_open);
+        above.clone_into(&mut request.offsets[0].metadata);
+        request
+    };
+
+    ada.call(settle(0, "1,4")).await?;
+    ben.call(settle(3, "4")).await?;
+    // The first of these commits is ignored, and the second reopens a letter.
+    ada.call(v1::CommitOffsetsRequest { only_forward: true, ..settle(0, "3") }).await?;
+    ben.call(settle(3, "")).await?;
+
+    for (name, kind, expected) in [
+        ("ada", Kind::Commit, vec![(1, 2), (4, 5)]),
+        ("ben", Kind::Commit, vec![(0, 1), (2, 3)]),
+        ("ben", Kind::Rewind, vec![(4, 5)]),
+    ] {
+        let records = records_of(site, name, kind).await?;
+        ensure!(ranges(&records) == expected, "{name}: {records:?}");
+    }
     Ok(())
 }
 

@@ -84,8 +84,7 @@ fn omissions(audit: &Url, wanted: &Selection) -> Markup {
             p.progress {
                 span {
                     "Publishing, requests to sagas, and commits that move a group forwards are "
-                    "left out. Dead letters appear only if the oldest open one of their partition "
-                    "was among them, and those offsets may include what others settled before."
+                    "left out."
                 }
                 a href=(audit.with("show", "traffic")) { "Show reads and writes" }
             }

@@ -378,64 +378,6 @@ impl Caller {
             recorder.add_read(actor, partition, offsets);
         }
     }
-
-    /// Prepares the audit records of an offset commit. They cover the range from each old position
-    /// to the new one in `positions`, so call this before the commit replaces the old positions.
-    pub(super) fn begin_commit_audit(
-        &self,
-        group: &str,
-        positions: impl Iterator<Item = (PartitionId, u64)>,
-    ) -> Committing<'_> {
-        if self.audit().is_none() {
-            return Committing { caller: self, change: None };
-        }
-
-        let positions: Vec<_> = positions.collect();
-        let partitions = positions.iter().map(|(partition, _)| *partition);
-        let old_offsets = self.broker().groups().applied_offsets(group, partitions);
-        let moves = positions
-            .into_iter()
-            .zip(old_offsets)
-            .map(|((partition, new), old)| PositionMove { partition, old: old.get(), new })
-            .collect();
-        Committing { caller: self, change: Some(PositionChange { group: Arc::from(group), moves }) }
-    }
-}
-
-/// An offset commit in progress.
-pub(super) struct Committing<'a> {
-    caller: &'a Caller,
-    /// The change to record, or `None` if the audit log is off.
-    change: Option<PositionChange>,
-}
-
-struct PositionChange {
-    group: Arc<str>,
-    moves: Vec<PositionMove>,
-}
-
-struct PositionMove {
-    partition: PartitionId,
-    old: u64,
-    new: u64,
-}
-
-impl Committing<'_> {
-    /// Records the positions that were stored. There is one result per position.
-    pub(super) fn finish<E>(self, results: &[Result<(), E>]) {
-        let Some((recorder, actor)) = self.caller.audit() else { return };
-        let Some(PositionChange { group, moves }) = self.change else { return };
-        for (PositionMove { partition, old, new }, result) in moves.into_iter().zip(results) {
-            if result.is_err() {
-                continue;
-            }
-            if new < old {
-                recorder.add_rewound(actor, &group, partition, new..old);
-            } else {
-                recorder.add_committed(actor, &group, partition, old..new);
-            }
-        }
-    }
 }
 
 /// The trace id in a header of the form `VERSION-TRACE-PARENT-FLAGS`, unless it is malformed.

@@ -19,6 +19,7 @@ use quipu_types::{
 };
 
 use super::audit::AdminCall;
+use super::commit_audit::Committing;
 use super::dead_letters::is_named_for_dead_letters;
 use super::{CLUSTER, Caller, Credential, Rights, allowed_items, merge_results};
 use crate::error::RouteError;
@@ -134,8 +135,7 @@ impl Caller {
         }
 
         self.check_commit(&command).await?;
-        let positions = command.positions.iter().map(|it| (it.partition, it.offset));
-        let committing = self.begin_commit_audit(&command.group, positions);
+        let committing = Committing::native(self, &command);
         let results = self.groups().commit_offsets(command, deadline).await?;
         committing.finish(&results);
         Ok(results)
@@ -412,10 +412,7 @@ impl Caller {
         let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
         commit.positions = allowed_items(commit.positions, &checks);
 
-        // A Kafka client may commit a negative offset, which counts as 0 in the audit log.
-        let positions =
-            commit.positions.iter().map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
-        let committing = self.begin_commit_audit(&commit.group, positions);
+        let committing = Committing::classic(self, &commit);
         let results = self.groups().commit_classic(commit, transaction, deadline).await?;
         committing.finish(&results);
         Ok(merge_results(checks, results, |_, error| Err(error.into())))

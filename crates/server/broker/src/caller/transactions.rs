@@ -14,6 +14,7 @@ use quipu_types::{
 };
 
 use super::audit::AdminCall;
+use super::commit_audit::Committing;
 use super::groups::{Result, refused};
 use super::{Caller, Rights};
 use crate::error::RouteError;
@@ -123,8 +124,7 @@ impl Caller {
 
         // Staging stores all positions or none.
         let results = vec![Ok::<(), Refusal>(()); command.positions.len()];
-        let positions = command.positions.iter().map(|it| (it.partition, it.offset));
-        let committing = self.begin_commit_audit(&command.group, positions);
+        let committing = Committing::native(self, &command);
         self.groups().stage_offsets(sender, number, command, deadline).await?;
         committing.finish(&results);
         Ok(())
