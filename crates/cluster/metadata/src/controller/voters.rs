@@ -108,6 +108,12 @@ fn next_step(
     own: ReplicaId,
     is_ready: impl Fn(ReplicaId) -> bool,
 ) -> Option<Step> {
+    // Nodes can register before `FormCluster` lists the founders. Until then, the image does not
+    // show how large the cluster is.
+    if !image.is_formed() {
+        return None;
+    }
+
     let mut voters = BTreeSet::new();
     let mut staying_voters = BTreeSet::new();
     let mut leaving_voters = Vec::new();
@@ -216,14 +222,14 @@ fn spread(
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::{DirectoryId, Incarnation};
+    use quipu_types::{ClusterId, DirectoryId, Incarnation};
 
     use super::*;
     use crate::image::Rebuilt;
     use crate::image::tests::node_record;
 
     fn image(nodes: u64, leaving: &[u64]) -> Image {
-        let mut image = Image::default();
+        let mut image = Image { cluster: ClusterId::from_bytes([1; 16]), ..Image::default() };
         for node in 1..=nodes {
             let is_leaving = leaving.contains(&node);
             let state = if is_leaving { NodeState::Decommissioning } else { NodeState::Active };
@@ -296,6 +302,16 @@ mod tests {
         let mut image = image(1, &[]);
         image.founders = (1..=3).map(|id| (NodeId::new(id), DirectoryId::default())).collect();
         assert_eq!(next_step(&image, &members(&[1, 2, 3], &[]), ONE, |_| true), None);
+    }
+
+    #[test]
+    fn founders_keep_their_votes_if_some_register_before_the_cluster_is_formed() {
+        for registered in 0..=3 {
+            let mut unformed = image(registered, &[]);
+            unformed.cluster = ClusterId::default();
+            let step = next_step(&unformed, &members(&[1, 2, 3], &[]), ONE, |_| true);
+            assert_eq!(step, None, "{registered} of three founders have registered");
+        }
     }
 
     #[test]
