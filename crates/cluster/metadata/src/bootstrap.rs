@@ -154,11 +154,14 @@ impl Bootstrap {
         if let Err(error) = node.register(&metadata, &mut phase).await {
             return Err(node.record_removal(error).await);
         }
-        node.warn_about_ignored_settings(&images.image());
-        if node.identity.is_rebuilt() {
+        // A founder's registration can precede the command that lists the founders. Without that
+        // list, a new topic would get too few replicas.
+        let is_founder = node.identity.founders().iter().any(|it| it.node == node.identity.node());
+        if node.identity.is_rebuilt() || is_founder && !images.image().is_formed() {
             phase.enter("waiting for the metadata of the cluster".to_owned());
             node.wait_for_own_replicas(&images).await;
         }
+        node.warn_about_ignored_settings(&images.image());
 
         let watch =
             rebuild::watch(node.identity.node(), metadata.clone(), Arc::clone(&node.consensus));
@@ -277,14 +280,15 @@ impl Node {
         }
     }
 
-    /// Waits until the local image lists this node's current replicas. Until then it may list the
-    /// replicas that were lost.
+    /// Waits until the local image is formed and lists this node's current replicas. Until then it
+    /// may list the replicas that were lost.
     async fn wait_for_own_replicas(&self, images: &Images) {
         let node = self.identity.node();
         let own_replica = self.identity.replica();
         let mut images = images.watch();
-        let current_image =
-            images.wait_for(|image| image.metadata_replica(node) == Some(own_replica));
+        let current_image = images.wait_for(|image| {
+            image.is_formed() && image.metadata_replica(node) == Some(own_replica)
+        });
         if current_image.await.is_err() {
             tracing::debug!("the metadata group has stopped; the node is shutting down");
         }

@@ -65,12 +65,13 @@ impl Controller {
         let mut rebalance = Rebalance::default();
 
         loop {
-            let image = Arc::clone(&images.borrow_and_update());
-            self.observe(&image, &mut liveness);
-
             // This node is the leader and has applied everything committed in earlier terms.
             let is_controller =
                 raft_status.borrow_and_update().role == Role::Leader { is_ready: true };
+            // Read after the role, so that a new controller does not act on an older image.
+            let image = Arc::clone(&images.borrow_and_update());
+            self.observe(&image, &mut liveness);
+
             let can_decide = is_controller && self.consensus.has_majority(&self.group);
             metrics::set_controller_is_leader(can_decide);
 
