@@ -75,6 +75,9 @@ pub const BACKUP_PREPARE: u32 = 0x0144;
 /// Requests whether a node's replica of a restored partition is complete.
 pub const PARTITION_RESTORED: u32 = 0x0145;
 
+/// Asks a node which of some shards it leads with a majority, and so can pause for a backup point.
+pub const BACKUP_LED: u32 = 0x0146;
+
 /// Requests what a node does or waits for in the open erasure. The response is text.
 pub const ERASURE_STATUS: u32 = 0x0160;
 

@@ -6,7 +6,7 @@
 //! point extends while all leaders respond, so a lost node does not prolong it. Before the pause,
 //! every shard must show that its writes finish, so a hung disk pauses no other shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub struct Point {
     pub pause: Duration,
     /// The nodes that have a view.
     pub nodes: Vec<NodeId>,
-    /// The shards without a leader, whose partitions the point lacks.
+    /// The shards without a leader or a majority, whose partitions the point lacks.
     pub missing_shards: Vec<ShardId>,
     /// Those of them that store groups and transactions.
     pub missing_coordinators: Vec<ShardId>,
@@ -119,18 +119,13 @@ impl Hosting {
         deadline: Deadline,
     ) -> Result<Point, String> {
         let local = &self.local;
-        let shards = used_shards(initial_image).collect();
+        let shards: BTreeSet<ShardId> = used_shards(initial_image).collect();
         local.wait_for_leaders(&shards).await;
 
-        // This node needs a view for the metadata, even if it leads no shard.
-        let mut shards_by_leader = BTreeMap::from([(local.id, Vec::new())]);
-        let mut missing_shards = Vec::new();
-        for &shard in &shards {
-            match local.leader_of(shard) {
-                Some(leader) => shards_by_leader.entry(leader).or_default().push(shard),
-                None => missing_shards.push(shard),
-            }
-        }
+        let respond_by = deadline.earlier(Deadline::after(&local.clock, hold + DROP_TIMEOUT));
+        let shards_by_leader = self.find_leaders(&shards, respond_by).await?;
+        let led: BTreeSet<ShardId> = shards_by_leader.values().flatten().copied().collect();
+        let missing_shards = shards.difference(&led).copied().collect();
 
         let deadline = deadline.earlier(Deadline::after(&local.clock, ATTEMPT_TIMEOUT));
         let taking =
@@ -140,6 +135,31 @@ impl Hosting {
             point = taking => point,
             why = self.extend_pauses(id, &shards_by_leader, hold) => Err(why),
         }
+    }
+
+    /// Omits the shards that cannot commit. A leader that has lost its majority remains the leader,
+    /// and only it knows which replicas it reaches, so each leader is asked.
+    async fn find_leaders(
+        &self,
+        shards: &BTreeSet<ShardId>,
+        deadline: Deadline,
+    ) -> Result<ShardsByLeader, String> {
+        // This node needs a view for the metadata, even if it leads no shard.
+        let mut presumed = ShardsByLeader::from([(self.local.id, Vec::new())]);
+        for &shard in shards {
+            if let Some(leader) = self.local.leader_of(shard) {
+                presumed.entry(leader).or_default().push(shard);
+            }
+        }
+
+        let responses = presumed.into_iter().map(|(node, shards)| async move {
+            let response =
+                self.call_node(node, calls::BACKUP_LED, shards.encode(), deadline).await?;
+            let led =
+                Vec::<ShardId>::decode(response).ok_or("a response is not a list of shards")?;
+            Ok::<_, String>((node, led))
+        });
+        Ok(try_join_all(responses).await?.into_iter().collect())
     }
 
     /// Extends the pauses until a leader fails, and returns the reason.
@@ -308,6 +328,9 @@ pub(crate) fn serve(node: &Arc<Node>, damages: Arc<Damages>) {
     let holding = Arc::clone(&leader);
     let extending = Arc::clone(&leader);
     let releasing = Arc::clone(&leader);
+    node.on_call(calls::BACKUP_LED, |local, payload| {
+        std::future::ready(serve_led(&local, payload))
+    });
     node.on_call(calls::BACKUP_PREPARE, serve_prepare);
     node.on_call(calls::BACKUP_HOLD, move |local, payload| {
         Arc::clone(&holding).hold(local, payload)
@@ -325,6 +348,17 @@ pub(crate) fn serve(node: &Arc<Node>, damages: Arc<Damages>) {
         }
         std::future::ready(Ok(Bytes::new()))
     });
+}
+
+fn serve_led(local: &Node, payload: Bytes) -> Result<Bytes, String> {
+    let mut shards =
+        Vec::<ShardId>::decode(payload).ok_or("the payload is not a list of shards")?;
+    shards.retain(|id| leads_with_majority(local, *id));
+    Ok(shards.encode())
+}
+
+fn leads_with_majority(local: &Node, id: ShardId) -> bool {
+    local.led_shard(id).is_ok_and(|shard| local.consensus.has_majority(shard.group()))
 }
 
 /// Waits until the shards have applied the entries that they have now.
@@ -409,8 +443,7 @@ impl Leader {
         let HoldRequest { point, shards, .. } =
             HoldRequest::decode(payload).ok_or("the payload is not a hold")?;
         for id in shards {
-            let shard = local.led_shard(id).map_err(|_| not_led(id))?;
-            if !local.consensus.has_majority(shard.group()) {
+            if !leads_with_majority(local, id) {
                 return Err(not_led(id));
             }
         }
