@@ -20,6 +20,6 @@ mod verify;
 pub use chain::{Anchor, Chain, ChainId, Hash, Head, InvalidText};
 pub use file::FileVerifier;
 pub use line::{InvalidLine, LINE_BYTES_MAX, Line};
-pub use record::{Kind, OffsetRange, Outcome, Record};
+pub use record::{Kind, OffsetRange, Outcome, Record, time_text};
 pub use report::{ChainSummary, Finding, Problem, Report};
 pub use verify::Verifier;

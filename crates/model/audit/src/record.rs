@@ -200,6 +200,13 @@ impl fmt::Display for Outcome {
     }
 }
 
+/// A time in milliseconds since 1970, for the `detail` of a record.
+#[must_use]
+pub fn time_text(ms: i64) -> String {
+    let time = jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::MAX);
+    format!("{time:.0}")
+}
+
 /// Times are stored in UTC with three decimals, so that they sort as text.
 pub(crate) mod rfc3339 {
     use jiff::Timestamp;

@@ -194,7 +194,7 @@ impl Caller {
         if !is_own || self.credential() != Credential::Certificate {
             rights.check(Govern, CLUSTER)?;
         }
-        self.deny_browser_token()?;
+        self.deny_browser_token(&format!("create a token for {user}"))?;
         if is_own && let Some(login_expires_ms) = self.login.expires_ms {
             expires_ms = Some(expires_ms.unwrap_or(i64::MAX).min(login_expires_ms));
         }
@@ -449,8 +449,8 @@ fn change_text(change: &Change) -> String {
         format!("{change} with {}", serde_json::json!(issuer))
     } else if let Change::AddToken(_, token) = change {
         let scopes = rules_text(&token.scopes);
-        let expiry =
-            token.expires_ms.map(|ms| format!(", until {ms} ms after 1970")).unwrap_or_default();
+        let end = token.expires_ms.map(quipu_audit::time_text);
+        let expiry = end.map(|time| format!(", until {time}")).unwrap_or_default();
         format!("{change} with the scopes [{scopes}]{expiry}")
     } else {
         change.to_string()

@@ -100,12 +100,16 @@ impl Caller {
             }),
             _ => false,
         };
-        if is_allowed { Ok(()) } else { self.deny_browser_token() }
+        if is_allowed {
+            return Ok(());
+        }
+        let attempt = Vec::from_iter(changes.iter().map(Change::to_string)).join("; ");
+        self.deny_browser_token(&attempt)
     }
 
     /// Fails if the caller uses a browser token. Call it before creating tokens or changing access,
     /// by which the thief of a browser token could keep access after that token has ended.
-    pub(super) fn deny_browser_token(&self) -> Result<(), AccessError> {
+    pub(super) fn deny_browser_token(&self, attempt: &str) -> Result<(), AccessError> {
         let Credential::Token(id) = self.credential() else { return Ok(()) };
         if is_api_token(&self.broker().image().access, id) {
             return Ok(());
@@ -115,7 +119,7 @@ impl Caller {
         let reason = "a browser token cannot create tokens or change access, even with govern, \
                       except to lock out a user that cannot be an administrator: use \
                       a certificate, an API token or a JWT";
-        self.record_denial(&permission, Verdict::NoRule, reason);
+        self.record_denial(&permission, Verdict::NoRule, &format!("{attempt:.300}; {reason}"));
         Err(AccessError::Denied {
             principal: self.principal().clone(),
             permission: permission.into(),

@@ -61,7 +61,7 @@ impl Caller {
         valid_tokens: &BTreeSet<String>,
         deadline: Deadline,
     ) -> Result<Vec<String>> {
-        self.deny_browser_token()?;
+        self.deny_browser_token("restore settings")?;
         let restoring =
             self.broker().restorer().restore_settings(backup, part, valid_tokens, deadline);
         self.guard_audited(restore_call(backup, "access, schemas, policies and names"), restoring)

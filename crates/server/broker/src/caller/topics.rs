@@ -1,12 +1,13 @@
 //! The permissions for topics and policies. A name is judged before it is looked up, so a caller
 //! cannot find out whether a topic that it may not see exists (KAFKA-3396).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_access::{AccessError, Action};
 use quipu_metadata::{ConfigKey, Origin, Setting, TopicRecord};
 use quipu_runtime::Deadline;
-use quipu_types::{Offset, TopicId};
+use quipu_types::{Offset, TopicId, TopicName};
 
 use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded, Rights, allowed_items, merge_results};
@@ -123,7 +124,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
         let call = AdminCall::new("AlterTopic", Action::Alter, &request.name)
-            .detail(format!("set {:?}, reset {:?}", request.set, request.reset))
+            .detail(self.alteration_text(request))
             .dry_run(request.is_validate_only);
         self.audited(call, async {
             let broker = self.broker();
@@ -148,6 +149,21 @@ impl Caller {
             broker.alter_topic(request, deadline).await.map_err(Guarded::Failed)
         })
         .await
+    }
+
+    /// A change of settings for the audit log, with the values that this node knows before it.
+    fn alteration_text(&self, AlterTopic { name, set, reset, .. }: &AlterTopic) -> String {
+        let image = self.broker().image();
+        let mut before = BTreeMap::new();
+        if let Some(topic) = TopicName::new(name).ok().and_then(|name| image.topic(&name)) {
+            for entry in image.effective(topic).entries(topic.replication) {
+                let key = entry.key.to_owned();
+                if set.contains_key(&key) || reset.contains(&key) {
+                    before.insert(key, entry.value);
+                }
+            }
+        }
+        format!("set {set:?}, reset {reset:?}, before {before:?}")
     }
 
     /// Whether a topic would delete events sooner with the settings from a dry run of

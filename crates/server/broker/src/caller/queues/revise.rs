@@ -160,7 +160,7 @@ impl Caller {
     }
 }
 
-/// A revision as its audit record shows it, such as `drop locked 3 7..20`.
+/// A revision as its audit record shows it, such as `drop locked offsets 3 7..20`.
 fn revision_text(Revision { verb, offsets, includes_locked }: &Revision) -> String {
     let verb = match verb {
         Verb::Drop => "drop",
@@ -171,6 +171,7 @@ fn revision_text(Revision { verb, offsets, includes_locked }: &Revision) -> Stri
     if *includes_locked {
         parts.push("locked".to_owned());
     }
+    parts.push(if offsets.len() == 1 { "offset" } else { "offsets" }.to_owned());
 
     // The revision has not been checked yet, so it may have any offsets.
     let runs = offsets.chunk_by(|a, b| a.get().checked_add(1) == Some(b.get()));
@@ -191,6 +192,6 @@ mod tests {
     fn consecutive_offsets_are_recorded_as_a_range() {
         let offsets = [3, 7, 8, 9].map(Offset::new).to_vec();
         let revision = Revision { verb: Verb::Drop, offsets, includes_locked: true };
-        assert_eq!(revision_text(&revision), "drop locked 3 7..10");
+        assert_eq!(revision_text(&revision), "drop locked offsets 3 7..10");
     }
 }
