@@ -36,6 +36,8 @@ pub(super) async fn the_audit_log_names_the_author_of_each_change(site: &Site) -
     admin.create_topic(NewTopic::new("wills.dlq").partitions(1)).await?;
     site.client.publish(NewRecord::new("wills.dlq", "letter")).await?;
     admin.commit_offsets("quipu.dlq", [("wills.dlq", 0, 1)]).await?;
+    let governor = browser(site, "admin").await?;
+    governor.post("/access/disable", "user=admin&step=apply").await?;
     recorded(&site.client).await?;
     let auditor = browser(site, "ivy").await?;
 
@@ -54,6 +56,13 @@ pub(super) async fn the_audit_log_names_the_author_of_each_change(site: &Site) -
     for path in ["/audit?target=wills.dlq", "/topics/wills.dlq/history"] {
         let page = search(&auditor, path).await?.is(200, "Show reads and writes")?;
         page.is(200, "Redrive or discard OK admin wills.dlq")?;
+    }
+
+    for (path, text) in [
+        ("/audit?principal=admin&target=wills.dlq", "Publish OK admin wills.dlq 1 event"),
+        ("/audit?principal=admin&outcome=denied", "disable user admin; a browser token"),
+    ] {
+        search(&auditor, path).await?.is(200, text)?;
     }
 
     // The page is full after one more row, so the search stops before the creation of the topic.
@@ -106,6 +115,13 @@ pub(super) async fn a_browser_shows_access_and_takes_it_away(site: &Site) -> Res
     ] {
         admin.get(path).await?.is(200, text)?;
     }
+
+    for path in ["/access/tokens?q=", "/search?q=", "/audit?target="] {
+        let response = admin.get(&format!("{path}{leaked}")).await?.is(303, "")?;
+        ensure!(response.header("location") == format!("{path}qt_{id}_"), "{path}");
+    }
+    admin.get(&format!("/access/tokens?q=qt_{id}_")).await?.is(200, "1 valid token")?;
+    admin.get(&format!("/search?suggest=1&q=qt_{id}_")).await?.is(200, &format!("{id} token"))?;
 
     for (path, query, token) in [
         ("/access/revoke", format!("id={id}"), &leaked),

@@ -257,6 +257,14 @@ dialog.addEventListener("close", () => {
 
 // Forms that apply themselves
 
+// A search goes into the address, so a pasted token loses its secret, and a JWT its signature, before any other handler runs.
+function removeSecrets({ target }) {
+  if (!target.matches("input") || target.form?.method !== "get") return;
+  const text = target.value.replace(/(qt_[\da-f]{16}_)[\da-f_]+/gi, "$1").replace(/(eyJ[\w-]+\.eyJ[\w-]+\.)[\w-]+/g, "$1");
+  if (text !== target.value) target.value = text;
+}
+document.addEventListener("input", removeSecrets, { capture: true });
+
 const typed = async (input, value = input.value) => (await pause(150), input.value === value);
 on("change", "[data-submit]", (form) => form.submit());
 on("input", "[data-filter] input", async (input) => {
@@ -337,6 +345,8 @@ function showTip(element, text) {
 }
 
 function explain(_, event) {
+  // A recipe shows its whole command, and a tip would cover the sentence above it.
+  if (event.target.closest(".recipe")) return tip.hidePopover();
   const it = event.target.closest("[data-tip], time, td, .entry p > *");
   const isCut = it?.scrollWidth > it?.clientWidth;
   showTip(it, it && (it.dataset.tip ?? (isCut ? it.textContent : "")) + dated(it.dateTime ?? it.dataset.time));

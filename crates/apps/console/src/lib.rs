@@ -20,6 +20,7 @@ mod pages;
 mod parts;
 mod picks;
 mod routes;
+mod secrets;
 mod selection;
 mod shown;
 mod unsettled;

@@ -76,7 +76,7 @@ pub(crate) fn token<'e>(console: &Console, exchange: &'e Exchange) -> Option<&'e
 }
 
 /// Accepts only a page of the console, so that a login cannot lead to another site.
-fn return_path(given: Option<String>) -> Result<String> {
+pub(crate) fn return_path(given: Option<String>) -> Result<String> {
     let given = given.unwrap_or_else(|| "/".to_owned());
     let path = given.split('?').next().unwrap_or_default();
     let is_route = routes().any(|(_, pattern)| matches_pattern(path, pattern));

@@ -13,7 +13,7 @@ use quipu_gateway::{Exchange, Problem, Query, Result, Route};
 
 use crate::changes::queues::records::{Verb, revise};
 use crate::viewer::{Reply, Viewer};
-use crate::{Console, actions, assets, changes, layout, login, pages, parts};
+use crate::{Console, actions, assets, changes, layout, login, pages, parts, secrets};
 
 /// How long a page may take. A change is never cut short.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -157,6 +157,14 @@ pub(crate) async fn respond(
 }
 
 async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> Result<Response> {
+    // This precedes the login, whose form repeats the address.
+    if exchange.is_safe()
+        && let Some(query) = exchange.head.uri.query().and_then(secrets::cleaned)
+    {
+        let path = login::return_path(Some(exchange.path.clone()))?;
+        return Ok(console.redirect(&format!("{path}?{query}")));
+    }
+
     let session = exchange.authenticate(login::token(console, exchange)).await?;
     let console = Arc::clone(console);
     let exchange = Arc::clone(exchange);

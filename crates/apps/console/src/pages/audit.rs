@@ -11,6 +11,7 @@ use quipu_client::{End, Start, TimestampMs};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::audit::{self, Found, Kind, Outcome, Record, Selection};
 use quipu_insight::extent::{Cursor, Extent};
+use quipu_insight::flows;
 use quipu_types::TopicName;
 
 use crate::parts::{self, ROWS, Tab, Tone, row};
@@ -52,7 +53,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let Some((_, _, kinds)) = KINDS.iter().find(|(value, ..)| *value == show) else {
         return Err(Problem::invalid("show", "use routine, access, logins, traffic or all"));
     };
-    let wanted = Selection {
+    let mut wanted = Selection {
         kinds: kinds.iter().map(ToString::to_string).collect(),
         principal: viewer.word("principal"),
         action: viewer.word("action"),
@@ -62,6 +63,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         hides_routine: show.is_empty() && !viewer.has("action"),
         includes_settling: *kinds == CHANGES,
     };
+    // Without a principal, the events of services would bury the changes.
+    if *kinds == CHANGES && wanted.principal.is_some() {
+        wanted.kinds.push(Kind::Publish.to_string());
+    }
 
     let head = html! {
         (parts::header(None, "Audit", &command(viewer, &wanted), ""))
@@ -83,8 +88,12 @@ fn omissions(audit: &Url, wanted: &Selection) -> Markup {
         @if wanted.includes_settling {
             p.progress {
                 span {
-                    "Publishing, requests to sagas, and commits that move a group forwards are "
-                    "left out."
+                    @if wanted.principal.is_some() {
+                        "Commits "
+                    } @else {
+                        "Publishing, requests to sagas, and commits "
+                    }
+                    "that move a group forwards are left out."
                 }
                 a href=(audit.with("show", "traffic")) { "Show reads and writes" }
             }
@@ -285,9 +294,31 @@ fn cells(found: &Found) -> Vec<Markup> {
     };
     let object = html! {
         span.mono { (shown::cut(target(record), DETAIL_CHARS)) }
+        @if let Some(events) = published(record) { div { (events) } }
         div.muted { (shown::cut(&details(record), DETAIL_CHARS)) }
     };
     row![call, record.principal.as_deref().unwrap_or_default(), object, shown::time(record.time)]
+}
+
+/// The number of published events, with links to the first one and to their flow.
+fn published(record: &Record) -> Option<Markup> {
+    let topic = record.topic.as_deref().filter(|_| record.kind == Kind::Publish)?;
+    let first = record.ranges.first()?;
+    let count: u64 = record.ranges.iter().map(|it| it.end.saturating_sub(it.start)).sum();
+    let label = if count == 1 { "open it" } else { "open the first" };
+    Some(html! {
+        (shown::counted(count, "event"))
+        @if let Some(flow) = steered_flow(record) {
+            " for sagas of " (shown::link(&Url::flow(flow), flow))
+        }
+        ": " (shown::record(topic, first.partition, first.start, label))
+    })
+}
+
+/// The flow to whose sagas a caller has written. Only the events themselves name the verb.
+fn steered_flow(record: &Record) -> Option<&str> {
+    let topic = record.topic.as_deref().filter(|_| record.kind == Kind::Publish)?;
+    flows::of_topic(topic).filter(|flow| topic == format!("flow.{flow}.events"))
 }
 
 /// The details without the credential and without the hash of a ticket.
@@ -310,6 +341,8 @@ fn action(record: &Record) -> String {
     match (&record.operation, audit::action(record)) {
         _ if record.kind == Kind::Lost => "audit records were lost".to_owned(),
         _ if audit::is_settling(record) => "Redrive or discard".to_owned(),
+        _ if steered_flow(record).is_some() => "Start, advance or repair sagas".to_owned(),
+        _ if record.kind == Kind::Publish => "Publish".to_owned(),
         (Some(operation), _) => operation.clone(),
         (None, Some(action)) if record.kind == Kind::Denial => action.to_owned(),
         (None, _) => record.kind.to_string(),
@@ -330,5 +363,22 @@ fn outcome(outcome: Outcome) -> Markup {
         Outcome::Denied => Tone::Warning.status("Denied"),
         Outcome::Failed => Tone::Broken.status("Failed"),
         Outcome::Unknown => Tone::Warning.status("Unknown"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_writes_to_the_events_of_a_flow_concern_its_sagas() {
+        for (kind, topic, expected) in [
+            (Kind::Publish, "flow.a.events", "Start, advance or repair sagas"),
+            (Kind::Publish, "flow.a.definition", "Publish"),
+            (Kind::Read, "flow.a.events", "read"),
+        ] {
+            let record = Record::new(TimestampMs::new(0), kind, Outcome::Ok);
+            assert_eq!(action(&Record { topic: Some(topic.to_owned()), ..record }), expected);
+        }
     }
 }

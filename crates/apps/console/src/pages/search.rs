@@ -14,9 +14,9 @@ use super::gaps::Gaps;
 use crate::assets::icon;
 use crate::parts::{self, Tone, row};
 use crate::selection::Position;
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{GOVERN, READ_AUDIT, Refresh, Reply, Viewer};
+use crate::{secrets, shown};
 
 const SUGGESTIONS: usize = 8;
 /// The pages that the search finds: a name, the permission, the icon and the path.
@@ -61,6 +61,16 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             .with("open", &text);
         return Ok(if is_suggestion {
             Reply::Part(hit_link("topics", &text, "record", &url))
+        } else {
+            Reply::Redirect(url)
+        });
+    }
+
+    // Without `govern`, that page names the permission. "Not found" would suggest a dead token.
+    if let Some(id) = secrets::token_id(&text) {
+        let url = Url::new("/access/tokens").with("q", id);
+        return Ok(if is_suggestion {
+            Reply::Part(hit_link("lock", id, "token", &url))
         } else {
             Reply::Redirect(url)
         });

@@ -8,9 +8,9 @@ use quipu_insight::doctor::views::wall_ms;
 
 use super::{Administrators, paged, tab, tools, user_link};
 use crate::parts::{self, Tone, row};
-use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
+use crate::{secrets, shown};
 
 const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 
@@ -18,14 +18,16 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let administrators = Administrators::load(viewer).await?;
     let mut tokens = viewer.admin.list_tokens().await?;
     let is_wanted = parts::name_predicate(viewer);
-    tokens.retain(|it| is_wanted(&it.user) || is_wanted(&it.id));
+    let text = viewer.text("q");
+    let pasted = secrets::token_id(&text);
+    tokens.retain(|it| is_wanted(&it.user) || is_wanted(&it.id) || pasted == Some(it.id.as_str()));
 
     let valid = shown::counted(tokens.iter().filter(|it| is_valid(it)).count(), "valid token");
     let expiring = shown::counted(tokens.iter().filter(|it| expires_soon(it)).count(), "API token");
     let summary = format!("{valid}; {expiring} will expire within 7 days");
     let table = table(viewer, tokens, &administrators)?;
     let content = html! {
-        (tools(viewer, "Filter by user or id", &summary))
+        (tools(viewer, "Filter by user, id or token", &summary))
         (table)
     };
     tab(viewer, "quipu token list", &content)

@@ -17,6 +17,9 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let mut users = viewer.admin.list_access().await?.users;
     let mut groups = viewer.admin.list_issuers().await?.groups;
     let is_wanted = parts::name_predicate(viewer);
+    let mut configured = Administrators::load(viewer).await?.0.users;
+    configured.retain(|admin| users.iter().all(|it| it.name != admin.name));
+    configured.retain(|it| is_wanted(it.name.as_str()) || is_wanted(it.role.as_str()));
     users.retain(|user| user.roles.iter().chain([&user.name]).any(|it| is_wanted(it.as_str())));
     groups.retain(|group| group.roles.iter().chain([&group.name]).any(|it| is_wanted(it.as_str())));
 
@@ -30,6 +33,12 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 
     let content = html! {
         (tools(viewer, "Filter by name or role", &summary))
+        @if !configured.is_empty() {
+            (Tone::Note.notice(html! {
+                "Further administrators, from the setting " code { "auth.admins" } ": "
+                (shown::list(configured.iter().map(|it| user_link(&it.name))))
+            }))
+        }
         (users)
         @if has_groups {
             h2 { "User groups" }
