@@ -237,8 +237,10 @@ def test_a_verdict_survives_a_long_pause_large_metadata_and_a_lost_response(clus
 
 def test_a_record_stays_if_its_dead_letter_is_denied(cluster, bus, topic, caplog):
     reader = Bus("reader", token=cluster.token("reader", f"subscribe:{topic}", "join:q"))
+    cluster.quipu("topic", "create", topic)
+    cluster.quipu("queue", "create", "q", f"--topic={topic}", "--dead-letters=denied.dlq")
 
-    @reader.queue("q", dead_letters="denied.dlq").on(topic=topic)
+    @reader.queue("q").on(topic=topic)
     def handle(_: int): ...
 
     bus.publish("no number", topic=topic)

@@ -111,12 +111,6 @@ async fn dead_letters_go_only_to_the_previewed_topic(plain: &Plain) -> Result<()
     queues.alter("chores", "do", setting("payouts.dlq").into()).await?;
     change.confirm("", 409, "has changed since the preview").await?;
 
-    queues.alter("chores", "do", setting("payouts").into()).await?;
-    let page = plain.at(1).get(&format!("/queues/do/dead-letter?{fields}&step=preview")).await?;
-    page.is(400, "not a dead-letter topic")?;
-    let ended = plain.quipu("queue dead-letter do 0@1 --topic chores --yes").await;
-    ensure!(ended.is_err_and(|it| format!("{it:#}").contains("not a dead-letter topic")));
-
     queues.alter("chores", "do", setting("{topic}.dlq").into()).await?;
     Ok(())
 }

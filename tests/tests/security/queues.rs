@@ -32,6 +32,7 @@ async fn queue_calls_are_checked_recorded_and_charged() -> Result<()> {
         an_invalid_change_or_a_dry_run_changes_nothing
         an_invalid_call_locks_and_settles_nothing
         an_invalid_call_of_an_operator_removes_nothing
+        choosing_a_dead_letter_topic_needs_rights_on_it
         lists_show_only_what_is_allowed
         received_and_acked_offsets_are_recorded
         a_receive_is_throttled_before_it_locks_and_a_settle_never
@@ -183,6 +184,46 @@ async fn an_invalid_call_of_an_operator_removes_nothing(site: &Site) -> Result<(
     refused(operator.call(purge).await, "OFFSET_OUT_OF_RANGE")?;
 
     ensure!(!next(&user, &reference).await?.is_exhausted);
+    Ok(())
+}
+
+async fn choosing_a_dead_letter_topic_needs_rights_on_it(site: &Site) -> Result<()> {
+    site.topic("dues").await?;
+    site.topic("vault").await?;
+    let alias =
+        v1::SetAliasRequest { name: "own.dlq".into(), topics: vec!["vault".into()], timeout_ms: 0 };
+    site.as_admin(1).await?.call(alias).await?;
+    let rules = ["subscribe:dues", "join:dues*", "reset:dues", "publish:own.*"];
+    let user = site.user("dunner", &rules, &["publish:dues.dlq"]).await?;
+    user.call(declare("dues", "dues")).await?;
+
+    for (template, missing) in [
+        ("payouts", Some("publish:payouts")),
+        ("foreign.{1}.dlq", Some("publish:foreign.dues.dlq")),
+        ("own.dlq", Some("publish:(a hidden topic)")),
+        ("own.events", Some("join:quipu.dlq")),
+        ("own.dlq.{topic}", None),
+        ("{topic}.dlq", None),
+        ("dues.dlq", None),
+    ] {
+        let settings = || [("dead-letters".to_owned(), template.to_owned())].into();
+        let new = v1::DeclareQueueRequest { settings: settings(), ..declare("dues", "dues-new") };
+        let alter = v1::AlterQueueRequest {
+            topic: "dues".into(),
+            name: "dues".into(),
+            settings: settings(),
+            ..<_>::default()
+        };
+        let before = user.call(list("dues")).await?.queues;
+        if let Some(permission) = missing {
+            denied(user.call(new).await, permission)?;
+            denied(user.call(alter).await, permission)?;
+            ensure!(user.call(list("dues")).await?.queues == before, "{template}");
+        } else {
+            user.call(new).await?;
+            user.call(alter).await?;
+        }
+    }
     Ok(())
 }
 

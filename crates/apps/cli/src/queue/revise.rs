@@ -54,7 +54,7 @@ pub(super) async fn run(
     let queue = definition(queues, &records.queue).await?;
     // Report a missing permission before the scan, which can take long.
     queues.clone().validate_only(true).revise(&queue, 0, &[0], change.revision).await?;
-    let destination = change.destination(&queue).await?;
+    let destination = change.destination(&queue)?;
     let (offsets, mut report) = select(&change, Scan::new(queues, &queue, records)?).await?;
 
     if report.selected.is_empty() {

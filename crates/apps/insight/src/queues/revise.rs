@@ -9,7 +9,7 @@ use quipu_client::queue::{
     UnsettledRecord, Verb,
 };
 use quipu_client::{Client, Error, Result};
-use quipu_types::dead_letters::{GROUP, topic_of};
+use quipu_types::dead_letters::topic_of;
 use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_worker::{DeadLetterWriter, Failure};
 
@@ -82,22 +82,14 @@ impl Reviser {
         Ok(revised.outcomes)
     }
 
-    /// The topic that gets the dead letters, if there are any. Ask before [`Self::revise`].
-    ///
-    /// Whoever declares a queue chooses this topic, and it is written with the operator's rights. So
-    /// a topic of ordinary events is refused.
-    pub async fn destination(&self, queue: &Queue) -> Result<Option<String>> {
-        let Some(dead_letters) = &self.dead_letters else { return Ok(None) };
+    /// The topic that gets the dead letters, if there are any.
+    pub fn destination(&self, queue: &Queue) -> Result<Option<String>> {
+        if self.dead_letters.is_none() {
+            return Ok(None);
+        }
         let default = QueueSettings::default().dead_letters;
         let template = queue.settings.get("dead-letters").unwrap_or(&default);
-        let topic = topic_of(template, &queue.topic).map_err(Error::invalid)?;
-        if Box::pin(dead_letters.belong_in(&topic)).await? {
-            return Ok(Some(topic));
-        }
-        Err(Error::invalid(format!(
-            "the queue sends its dead letters to {topic}, which is not a dead-letter topic, so \
-             nothing was published: set its `dead-letters` to a name with the word dlq"
-        )))
+        topic_of(template, &queue.topic).map(Some).map_err(Error::invalid)
     }
 
     /// Worded to follow "this" in a confirmation. `records` is a text such as `3 records`.
@@ -122,7 +114,6 @@ impl Reviser {
 }
 
 struct DeadLetters {
-    client: Client,
     queues: Queues,
     writer: DeadLetterWriter,
     failure: Failure,
@@ -131,23 +122,7 @@ struct DeadLetters {
 impl DeadLetters {
     fn new(client: &Client, reason: String) -> Result<Self> {
         let writer = DeadLetterWriter::new(client)?;
-        Ok(Self {
-            client: client.clone(),
-            queues: client.queues(),
-            writer,
-            failure: Failure::new(ERROR_TYPE, reason),
-        })
-    }
-
-    /// Whether a topic is named for dead letters, or is registered as holding some.
-    async fn belong_in(&self, topic: &str) -> Result<bool> {
-        if topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq")) {
-            return Ok(true);
-        }
-        match self.client.admin().fetch_offsets(GROUP).await {
-            Err(error) if error.is_not_found() => Ok(false),
-            positions => Ok(positions?.keys().any(|it| *it.topic == *topic)),
-        }
+        Ok(Self { queues: client.queues(), writer, failure: Failure::new(ERROR_TYPE, reason) })
     }
 
     /// Stores the dead letter of each record, and acks the records for which that succeeded.

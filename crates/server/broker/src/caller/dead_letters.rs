@@ -1,10 +1,13 @@
-//! The implied permissions for dead letters: a consumer of the topic `T` may create `T.dlq`, even
-//! if no rule gives it `create`.
+//! The permissions for dead letters: a consumer of the topic `T` may create `T.dlq`, even
+//! if no rule gives it `create`. Choosing another topic for a queue needs rights on that topic.
 
-use quipu_access::Action;
-use quipu_types::dead_letters::{TOPIC_SUFFIX, topic_settings};
+use quipu_access::{AccessError, Action};
+use quipu_types::TopicName;
+use quipu_types::dead_letters::{GROUP, TOPIC_SUFFIX, topic_settings};
+use quipu_types::queue::{QueueChange, QueueSettings};
 
 use super::{Caller, Rights};
+use crate::queues::ChangeQueue;
 use crate::topics::{ConfigTexts, CreateTopic};
 
 /// Whether a name has the word `dlq`, as `fees.dlq` and `court.dlq.fees` do. `publish` suffices to
@@ -12,6 +15,19 @@ use crate::topics::{ConfigTexts, CreateTopic};
 /// publisher could make an ordinary topic's events count as open dead letters.
 pub(super) fn is_named_for_dead_letters(topic: &str) -> bool {
     topic.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("dlq"))
+}
+
+/// The dead-letter topic that a change names, unless it is the default. An invalid template names
+/// none, and [`QueueChange::apply`] refuses it.
+fn chosen_target(ChangeQueue { topic, change, .. }: &ChangeQueue) -> Option<TopicName> {
+    let (QueueChange::Declare { settings, .. } | QueueChange::Alter { settings }) = change else {
+        return None;
+    };
+    let dead_letters = settings.get("dead-letters")?.clone();
+    let chosen = QueueSettings { dead_letters, ..QueueSettings::default() };
+    let target = chosen.dead_letter_topic(topic).ok()?;
+    let is_default = target.as_str().strip_suffix(TOPIC_SUFFIX) == Some(topic.as_str());
+    (!is_default).then_some(target)
 }
 
 impl Rights<'_> {
@@ -29,6 +45,26 @@ impl Rights<'_> {
 }
 
 impl Caller {
+    /// Receivers and operators register and write a queue's dead-letter topic with their own rights.
+    /// So whoever chooses that topic must be allowed to do both.
+    pub(super) async fn require_dead_letter_target(
+        &self,
+        request: &ChangeQueue,
+    ) -> Result<(), AccessError> {
+        let Some(target) = chosen_target(request) else { return Ok(()) };
+        self.require(Action::Publish, target.as_str()).await?;
+
+        // Producers write to the last topic of an alias.
+        let rights = self.rights()?;
+        let aliased = rights.known.image.names.alias(target.as_str()).unwrap_or_default();
+        let written = aliased.last().unwrap_or(&target).as_str();
+        rights.check_unnamed(Action::Publish, written)?;
+        if !is_named_for_dead_letters(written) {
+            rights.check(Action::Join, GROUP)?;
+        }
+        Ok(())
+    }
+
     /// The request to execute in place of `request`, if the caller may create `T.dlq` only because
     /// it has `subscribe` on `T`. All consumers of `T` share `T.dlq`, so the cluster chooses its
     /// size and its settings. `None` means that the ordinary permission `create` decides.

@@ -102,6 +102,7 @@ impl Caller {
             self.require(queue_action, &request.name).await?;
             self.require(topic_action, &request.topic).await?;
             self.refresh_metadata(deadline).await;
+            self.require_dead_letter_target(request).await?;
             self.broker().change_queue(request, deadline).await.map_err(Guarded::Failed)
         };
 

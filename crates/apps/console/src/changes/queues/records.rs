@@ -108,7 +108,7 @@ impl<'v> Work<'v> {
         };
 
         let destination = match &reviser {
-            Some(reviser) => reviser.destination(&queue).await?,
+            Some(reviser) => reviser.destination(&queue)?,
             None => None,
         };
 
