@@ -143,6 +143,7 @@ fn lag_finding(name: &str, group: &GroupFigures) -> Option<Finding> {
         // The overview has a list of the idle groups.
         Course::KeepingUp | Course::Idle => return None,
         Course::Growing => (Severity::Warning, ", and its lag grows"),
+        Course::Grown => (Severity::Warning, ", and nobody reads its new records"),
         Course::Steady if group.lag_ms >= STEADY_LAG_MS_MAX => {
             (Severity::Warning, ", and does not catch up")
         }
@@ -294,7 +295,8 @@ mod tests {
         let slowly = [99.0, 100.0, 100.0, 100.0, 100.0, 100.0];
         for (billing, expected, is_healthy) in [
             (group(1, 60_000, &[10.0; 5]), "its lag grows", false),
-            (group(0, HOUR_MS, &slowly), "its lag grows", false),
+            (group(0, HOUR_MS, &slowly[..5]), "its lag grows", false),
+            (group(0, HOUR_MS, &slowly), "nobody reads its new records", false),
             (group(1, HOUR_MS, &[100.0; 5]), "does not catch up", false),
             (group(1, HOUR_MS, &[]), "not everything could be checked", false),
             (group(1, HOUR_MS, &[900.0; 5]), "catches up", true),

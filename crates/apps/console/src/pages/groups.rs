@@ -31,6 +31,8 @@ const SERIES_ERROR: f64 = 1e-6;
 pub(super) enum Course {
     KeepingUp,
     Growing,
+    /// It has no members, and its lag has grown during its series, but not in the last minute.
+    Grown,
     Steady,
     Shrinking,
     /// It has unread records but no members, and its lag has not changed during its series.
@@ -72,10 +74,13 @@ pub(super) fn course(group: &GroupFigures) -> Course {
 /// Uses the whole series, because a topic may get less than one record per minute.
 fn course_without_members(group: &GroupFigures) -> Course {
     let lag = group.lag as f64;
-    let mut points = group.lags.iter().flatten();
-    match points.find(|point| (lag - **point).abs() > lag * SERIES_ERROR) {
+    let differs = |point: &f64| (lag - point).abs() > lag * SERIES_ERROR;
+    let last_minute = group.lags.iter().rev().take(PACE_STEPS as usize + 1);
+    let has_just_changed = last_minute.flatten().any(differs);
+    match group.lags.iter().flatten().copied().find(differs) {
         None => Course::Idle,
-        Some(earlier) if *earlier < lag => Course::Growing,
+        Some(earlier) if earlier < lag && has_just_changed => Course::Growing,
+        Some(earlier) if earlier < lag => Course::Grown,
         Some(_) => Course::Steady,
     }
 }

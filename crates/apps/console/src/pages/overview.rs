@@ -99,12 +99,14 @@ async fn cluster_figures(viewer: &Viewer) -> Markup {
 
 /// The groups that need attention most, and separately those that are idle.
 async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Markup> {
-    let (mut idle, active): (Vec<_>, Vec<_>) = groups::by_lag(summary)
+    let (mut idle, mut active): (Vec<_>, Vec<_>) = groups::by_lag(summary)
         .into_iter()
         .partition(|(_, group)| groups::course(group) == Course::Idle);
     let idle_count = idle.len();
     idle.truncate(ITEMS_MAX);
 
+    // An unknown lag is not a lag of 0.
+    active.retain(|(_, group)| group.lag > 0 || groups::tone(group) != Tone::Good);
     let names = Vec::from_iter(active.into_iter().take(ITEMS_MAX).map(|(name, _)| name.clone()));
     let with_trends = Summary::named(viewer.client(), &[], &names).await?;
 
@@ -114,7 +116,17 @@ async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Markup> {
                 "Groups furthest behind"
                 a href="/groups" { "All groups" }
             }
-            (groups::table(&with_trends, "TOPIC"))
+            @if names.is_empty() && !summary.groups.is_empty() {
+                p.muted {
+                    @if summary.has_all_groups {
+                        "No group has unread records."
+                    } @else {
+                        "Some groups are unknown. The others have no unread records."
+                    }
+                }
+            } @else {
+                (groups::table(&with_trends, "TOPIC"))
+            }
         }
         @if idle_count > 0 {
             h2 {
