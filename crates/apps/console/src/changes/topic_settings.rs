@@ -10,8 +10,10 @@ use quipu_insight::text;
 use quipu_types::topic_settings::KeyDoc;
 
 use super::{Change, Outcome, choice, hidden, input, loss};
+use crate::actions::{Action, Kind};
 use crate::parts::{self, Tone};
 use crate::shown;
+use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
@@ -122,9 +124,27 @@ async fn count_losses(
                  They are not in this count.",
             ))
         }
+        p.muted { "More records follow as they reach the limit, and none can be brought back." }
+        (space_notice(viewer, after).await)
+    })
+}
+
+/// When the disk space comes back, and how to get it sooner.
+async fn space_notice(viewer: &Viewer, topic: &TopicDescription) -> Markup {
+    let name = &topic.name;
+    let may_trim = viewer.require(&format!("delete:{name}")).await.is_ok()
+        && Box::pin(Kind::of_topic(viewer, name)).await.allows(Action::Trim);
+    Tone::Note.notice(html! {
+        strong { "This may free no disk space at first" }
         p.muted {
-            "More records follow as they reach the limit, and none can be brought back. "
-            "Some stay longer, because nodes clean up whole segments."
+            "Nodes clean up a whole segment, once it is sealed and all its records are past the "
+            "limit. A segment is sealed when it is full, or at the latest after "
+            (setting(topic, "segment-time").unwrap_or("its segment-time")) "."
+            @if may_trim {
+                " To free the space of old records sooner, use "
+                a href=(Url::topic(name).join("trim")) { "Delete records" }
+                "."
+            }
         }
     })
 }
