@@ -326,7 +326,9 @@ impl Figures {
             State::OldRecord
         } else if self.awaits_transaction {
             State::AwaitsTransaction
-        } else if self.parked_keys > 0 && self.unsettled_age_ms >= STUCK_AFTER_MS {
+        } else if (self.blocked > 0 || self.parked_keys > 0)
+            && self.unsettled_age_ms >= STUCK_AFTER_MS
+        {
             State::BusyKey
         } else if self.is_counting {
             State::Counting

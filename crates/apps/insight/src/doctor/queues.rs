@@ -158,10 +158,12 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_whose_parked_key_has_waited_is_not_keeping_up() {
-        for (unsettled_age_ms, state) in [(0, State::KeepingUp), (60_000, State::BusyKey)] {
-            let parked = QueuePartition { blocked: 99, parked_keys: 1, ..<_>::default() };
-            let partitions = vec![QueuePartition { unsettled_age_ms, ..parked }];
+    fn a_queue_whose_blocked_key_has_waited_is_not_keeping_up() {
+        for (unsettled_age_ms, parked_keys, state) in
+            [(0, 1, State::KeepingUp), (60_000, 1, State::BusyKey), (60_000, 0, State::BusyKey)]
+        {
+            let blocked = QueuePartition { blocked: 99, parked_keys, ..<_>::default() };
+            let partitions = vec![QueuePartition { unsettled_age_ms, ..blocked }];
             let unavailable = Vec::new();
             let queue = QueueDescription { queue: <_>::default(), partitions, unavailable };
             assert_eq!(Status::from(queue).state, state);

@@ -48,7 +48,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let table = if Kind::of_queue(topic, name).allows(Action::Revise) {
         let for_picked = buttons(viewer, &queue, state, &["topic"]).await;
         html! {
-            div.tools {
+            div.tools.unpicked {
                 span.muted.grow { "All that match, on every page:" }
                 (buttons(viewer, &queue, state, &PARAMETERS).await)
             }
@@ -66,6 +66,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (gaps::hidden_notice(viewer, topic).await)
         @if state == Some(EntryState::Blocked) {
             p.muted { "Open a key to see the record that blocks it: that is its first one." }
+        }
+        @if state == Some(EntryState::Retrying) || viewer.has("key") {
+            p.muted { "A queue does not store why a record is retrying: see the receiver's log." }
         }
         div #results data-next=[next_step.as_ref()] {
             @if count > 0 { (table) }
