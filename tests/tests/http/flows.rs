@@ -85,7 +85,13 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
         page.is(200, "The compensation of check-bed has failed: the hold is locked")
     })
     .await?;
-    let skip = preview(plain, "/flows/admission/send", "key=stuck&verb=skip", "check-bed").await?;
+    let skip = preview(
+        plain,
+        "/flows/admission/send",
+        "key=stuck&verb=skip",
+        "check-bed Failed compensation",
+    )
+    .await?;
     skip.confirm("", 200, "The state is now compensated").await?;
     skip.confirm("", 409, "changed since the preview").await.map(drop)
 }

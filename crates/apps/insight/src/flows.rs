@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::{Client, Result};
 use quipu_events::Bus;
-use quipu_workflow::{Flow, Instance, Verb, Wait, WaitReason};
+use quipu_workflow::{Flow, FlowState, Instance, Verb, Wait, WaitReason};
 use serde::Serialize;
 
 use crate::queues::{self, State};
@@ -102,6 +102,16 @@ pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Stat
 pub fn waiting_step<'i>(instance: &'i Instance, wait: &'i Wait) -> Option<&'i str> {
     let step = if wait.reason == WaitReason::Operator { &instance.failed_step } else { &wait.step };
     step.as_deref()
+}
+
+/// As [`effect`], and more exact if the state of the instance is known.
+pub const fn effect_in(state: Option<FlowState>, verb: &Verb) -> &'static str {
+    if matches!((state, verb), (Some(FlowState::CompensationFailed), Verb::Skip { .. })) {
+        "skips the compensation and continues to undo the other steps: the effect of this step \
+         stays, unless you undo it by hand"
+    } else {
+        effect(verb)
+    }
 }
 
 /// What a verb does to an instance, worded to follow "this" in a confirmation.

@@ -6,8 +6,8 @@ pub(crate) mod start;
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::flows::effect;
-use quipu_workflow::{Flow, FlowState, Instance, Verb, check_integers};
+use quipu_insight::flows::effect_in;
+use quipu_workflow::{Flow, FlowEvent, FlowState, Instance, Purpose, Verb, check_integers};
 use serde_json::{Value, json};
 
 use super::{Change, Outcome, area, hidden, input};
@@ -54,7 +54,11 @@ fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
     }
 
     let is_allowed = instance.verbs.contains(&verb.name());
-    let outcome = if is_allowed { effect(verb) } else { "is not possible in that state" };
+    let outcome = if is_allowed {
+        effect_in(Some(instance.state), verb)
+    } else {
+        "is not possible in that state"
+    };
     let preview = html! {
         dl {
             dt { "Instance" }
@@ -65,6 +69,10 @@ fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
                 dt { "Step" }
                 dd.mono { (step) }
             }
+            @if let Some(action) = failed_compensation(instance) {
+                dt { "Failed compensation" }
+                dd.mono { (action) }
+            }
             (details(verb))
         }
         (Tone::Warning.notice(parts::sentence(&format!("This {outcome}."))))
@@ -73,6 +81,18 @@ fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
         (hidden(REQUEST_ID, random_text()))
     };
     Outcome::Preview(preview, is_allowed.then(|| label(verb.name()).to_owned()))
+}
+
+/// The action that has failed to undo a step.
+fn failed_compensation(instance: &Instance) -> Option<&str> {
+    if instance.state != FlowState::CompensationFailed {
+        return None;
+    }
+    instance.history.iter().rev().find_map(|entry| {
+        let FlowEvent::Task(task) = &entry.event else { return None };
+        let is_failed_step = task.step.as_deref() == instance.failed_step.as_deref();
+        (is_failed_step && task.purpose == Purpose::Undo).then_some(task.action.as_str())
+    })
 }
 
 /// Warns of a signal that is not among those for which `subject` waits.

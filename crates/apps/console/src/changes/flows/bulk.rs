@@ -6,7 +6,7 @@ use futures::future::join_all;
 use maud::{Markup, html};
 use quipu_client::{Error, ErrorCode};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::flows::effect;
+use quipu_insight::flows::effect_in;
 use quipu_workflow::{Filter, Flow, FlowState, Status, Summary, Verb};
 
 use super::{REQUEST_ID, details, dialog, fits_form, parse_verb, signal_warning};
@@ -139,7 +139,8 @@ impl Bulk<'_> {
         }
 
         let counted = shown::counted(instances.len(), "instance");
-        let warning = format!("For each of them, this {}.", effect(&self.verb));
+        let warning =
+            format!("For each of them, this {}.", effect_in(self.filter.state, &self.verb));
         let rows = instances
             .iter()
             .map(|it| row![it.key, status(it.state), it.step.as_deref().unwrap_or_default()]);
