@@ -74,6 +74,10 @@ async function refresh(element) {
   const body = await load(url);
   if (url !== source()) return due.set(element, 0);
   const [page, problem] = ["#main", "#problem"].map((it) => body && one(it, body));
+  // The findings follow the counts below them.
+  const [before, now] = [element, body].map((it) => it && one("[data-troubled]", it)?.dataset.troubled);
+  const findings = one("#findings");
+  if (findings && before && now && before !== now && due.get(findings) < Infinity) due.set(findings, 0);
   if (body && !dialog.open) morph(element, element === main && page ? page.childNodes : problem ? [problem] : body.childNodes);
   // An error page that has healed may be a page that does not refresh.
   if (element === main && page && !problem && !page.dataset.every) location.reload();

@@ -195,7 +195,10 @@ fn under_replicated(views: &Views, down: &[u64], affected: &AffectedShards) -> F
         Severity::Warning,
         "under-replicated",
         affected.place(),
-        format!("{} partitions lack their replica on {nodes}", affected.partitions),
+        format!(
+            "{} partitions lack their replica on {nodes}, counting internal topics",
+            affected.partitions
+        ),
         format!(
             "start {nodes}; for a node that is permanently lost: {}",
             remedy_for_loss(views, down)
@@ -242,7 +245,10 @@ mod tests {
         samples::kill(&mut views, 3);
         let found = troubles(&views);
         assert_eq!(kinds(&found), ["under-replicated: shards 0, 1, 2, 3"]);
-        assert_eq!(found[0].what, "12 partitions lack their replica on node 3");
+        assert_eq!(
+            found[0].what,
+            "12 partitions lack their replica on node 3, counting internal topics"
+        );
     }
 
     #[test]

@@ -52,13 +52,14 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let filter = Filter { is_unfinished: true, ..Filter::default() };
     let counts = of_all(viewer, &names, &filter).await;
     let notice = unknown_notice(&counts);
+    let troubled_count: u64 = counts.iter().flatten().map(troubled).sum();
 
     let mut flows = Vec::from_iter(names.iter().zip(counts));
     flows.sort_by_key(|(_, counts)| urgency(counts.as_ref()));
     let rows = flows.iter().take(FLOWS_MAX).map(|(name, counts)| cells(name, counts.as_ref()));
     Ok(Reply::Part(html! {
         @if !names.is_empty() {
-            h2 {
+            h2 data-troubled=(troubled_count) {
                 "Unfinished sagas"
                 a href="/flows" { "All flows" }
             }
@@ -101,9 +102,12 @@ async fn count_waiting(viewer: &Viewer, name: &str, counts: &Counts) -> Option<u
 
 /// Sorts the flows that need a person first, and then those that were not counted.
 pub(super) fn urgency(census: Option<&Census>) -> (Reverse<u64>, bool) {
-    let counts = census.map(|it| &it.counts);
-    let troubled = counts.map_or(0, |it| sum(it, FlowState::is_stuck) + it.overdue);
-    (Reverse(troubled), counts.is_some())
+    (Reverse(census.map_or(0, troubled)), census.is_some())
+}
+
+/// The number of instances that need a person.
+fn troubled(census: &Census) -> u64 {
+    sum(&census.counts, FlowState::is_stuck) + census.counts.overdue
 }
 
 pub(super) fn unknown_notice<T>(counts: &[Option<T>]) -> Markup {
