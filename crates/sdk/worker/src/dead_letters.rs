@@ -21,6 +21,7 @@ use serde::Serialize;
 
 mod failure;
 mod letter;
+mod originals;
 mod readers;
 mod writer;
 
@@ -499,8 +500,8 @@ impl DeadLetters {
     /// Checks that each dead letter has an accepted source, and a group that will read its event.
     async fn check_readers(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
         let mut readers = self.readers(audience);
-        for letter in letters {
-            match readers.why_unread(letter).await? {
+        for reason in readers.why_each_unread(letters).await? {
+            match reason {
                 Some(unread @ (Unread::OtherSource { .. } | Unread::NotInSource { .. })) => {
                     return Err(Error::invalid(format!(
                         "{unread}: check the event, and then accept its source or discard it"

@@ -5,7 +5,7 @@ use quipu_client::{NewRecord, NewTopic};
 use quipu_proto::v1;
 use quipu_testkit::{read_all, until};
 use quipu_types::dead_letters::GROUP;
-use quipu_worker::{Attempt, Nack, Worker};
+use quipu_worker::{Attempt, Audience, DeadLetter, DeadLetters, Nack, Worker};
 
 use super::commands::{quipu, try_quipu, with_token};
 use super::connection::{denied, refused};
@@ -23,6 +23,7 @@ async fn a_reader_neither_controls_dead_letters_nor_reaches_other_topics_with_th
         a_redrive_sends_only_to_sources_that_are_accepted
         a_redrive_sends_nothing_that_it_could_not_settle
         a_consumer_cannot_publish_through_a_redrive
+        dead_letters_in_any_order_are_compared_with_their_own_originals
     }
     site.end();
     Ok(())
@@ -157,5 +158,32 @@ async fn a_consumer_cannot_publish_through_a_redrive(site: &Site) -> Result<()> 
         "{ended:?}"
     );
     ensure!(read_all(&site.client, "refunds").await?.len() == 2);
+    Ok(())
+}
+
+async fn dead_letters_in_any_order_are_compared_with_their_own_originals(
+    site: &Site,
+) -> Result<()> {
+    site.topic("mails").await?;
+    for value in ["a", "b", "c"] {
+        site.client.publish(NewRecord::new("mails", value)).await?;
+    }
+    let events = read_all(&site.client, "mails").await?;
+
+    // The event that a dead letter contains, and the offset that it names.
+    let cases = [(3, 3), (0, 9), (0, 0), (2, 3), (3, 3), (1, 1)];
+    let letters = cases.map(|(index, offset): (usize, u64)| {
+        let mut letter = DeadLetter::read(events[index].clone());
+        letter.record.topic = "mails.dlq".into();
+        letter.topic = Some("mails".into());
+        letter.partition = Some(0);
+        letter.offset = Some(offset);
+        letter.timestamp = Some(letter.record.timestamp);
+        letter
+    });
+    let mut readers = DeadLetters::new(&site.client).readers(Audience::AllGroups);
+    let reasons = readers.why_each_unread(&letters).await?;
+    let accepted: Vec<_> = reasons.iter().map(Option::is_none).collect();
+    ensure!(accepted == [true, false, true, false, true, true], "{reasons:?}");
     Ok(())
 }

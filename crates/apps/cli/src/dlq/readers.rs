@@ -26,8 +26,9 @@ impl<'a> Readers<'a> {
         letters: &[DeadLetter],
     ) -> anyhow::Result<Vec<DeadLetter>> {
         let mut deliverable = Vec::new();
-        for letter in letters {
-            match self.readers.why_unread(letter).await? {
+        let reasons = self.readers.why_each_unread(letters).await?;
+        for (letter, reason) in letters.iter().zip(reasons) {
+            match reason {
                 None => deliverable.push(letter.clone()),
                 Some(why) => {
                     *self.open_by_reason.entry(why.to_string()).or_default() += 1;

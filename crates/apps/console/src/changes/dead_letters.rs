@@ -268,13 +268,22 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
         // The key `None` counts the dead letters whose event can no longer be read.
         let mut obstacles: BTreeMap<Option<String>, (usize, Option<Unread>)> = BTreeMap::new();
         while let Some(batch) = selected.next_batch().await? {
-            for letter in &batch {
-                let has_event = dead_letters.finds_event(letter).await?;
-                let unread = if has_event { readers.why_unread(letter).await? } else { None };
-                if has_event && matches!(unread, None | Some(Unread::NoMembers { .. })) {
+            let mut with_event = Vec::new();
+            for letter in batch {
+                if dead_letters.finds_event(&letter).await? {
+                    with_event.push(letter);
+                } else {
+                    let (count, _) = obstacles.entry(None).or_default();
+                    *count += 1;
+                }
+            }
+
+            let reasons = readers.why_each_unread(&with_event).await?;
+            for (letter, unread) in with_event.iter().zip(reasons) {
+                if matches!(unread, None | Some(Unread::NoMembers { .. })) {
                     selected.include(letter);
                 }
-                if !has_event || unread.is_some() {
+                if unread.is_some() {
                     let reason = unread.as_ref().map(ToString::to_string);
                     let (count, _) = obstacles.entry(reason).or_insert((0, unread));
                     *count += 1;

@@ -284,7 +284,7 @@ fn stripped(event: &Record) -> Record {
 }
 
 /// The size of an event's value and headers.
-fn content_bytes(event: &Record) -> usize {
+pub(super) fn content_bytes(event: &Record) -> usize {
     let mut bytes = event.value.as_ref().map_or(0, |value| value.len());
     for header in &event.headers {
         bytes += header.key().len() + header.value().map_or(0, |value| value.len());

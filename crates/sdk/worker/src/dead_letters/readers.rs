@@ -9,6 +9,7 @@ use quipu_client::{GroupDescription, Result};
 use quipu_types::queue::{QueueSettings, TYPE_HEADER};
 use quipu_types::{Enforcement, ErrorCode};
 
+use super::originals::Originals;
 use super::{Audience, DeadLetter, DeadLetters};
 
 /// Checks whether redriven events would be handled. Each group is looked up only once. Created by
@@ -95,6 +96,31 @@ impl<'a> Readers<'a> {
     /// # Errors
     /// Fails if the group's coordinator does not respond, or the source cannot be read.
     pub async fn why_unread(&mut self, letter: &DeadLetter) -> Result<Option<Unread>> {
+        Ok(self.why_each_unread(std::slice::from_ref(letter)).await?.pop().flatten())
+    }
+
+    /// [`Self::why_unread`] for each of these dead letters, in their order. It is much faster than
+    /// single calls, because it reads their original events in one pass.
+    ///
+    /// # Errors
+    /// As [`Self::why_unread`].
+    pub async fn why_each_unread(&mut self, letters: &[DeadLetter]) -> Result<Vec<Option<Unread>>> {
+        let mut in_source_order: Vec<_> = letters.iter().enumerate().collect();
+        in_source_order.sort_by_key(|(_, it)| (it.topic.clone(), it.partition, it.offset));
+
+        let mut originals = Originals::default();
+        let mut reasons = vec![None; letters.len()];
+        for (index, letter) in in_source_order {
+            reasons[index] = Box::pin(self.check(letter, &mut originals)).await?;
+        }
+        Ok(reasons)
+    }
+
+    async fn check(
+        &mut self,
+        letter: &DeadLetter,
+        originals: &mut Originals,
+    ) -> Result<Option<Unread>> {
         let Some(topic) = &letter.topic else { return Ok(None) };
         // The source topic must be trusted if the redrive writes to it or reads from it. It reads
         // from it if the event was too large for its dead letter.
@@ -107,7 +133,7 @@ impl<'a> Readers<'a> {
         if uses_source
             && letter.has_event()
             && !self.dead_letters.sources.contains(&**topic)
-            && Box::pin(self.may_be_forged(letter)).await?
+            && Box::pin(self.may_be_forged(letter, originals)).await?
         {
             return Ok(Some(Unread::NotInSource { topic: Arc::clone(topic) }));
         }
@@ -167,7 +193,11 @@ impl<'a> Readers<'a> {
     /// Whether the dead letter may be forged: the cluster enforces access rules, and the source
     /// topic has no identical event. Every consumer of a topic can write its dead letters, so
     /// redriving a forged one would publish an event for a user that may only read.
-    async fn may_be_forged(&mut self, letter: &DeadLetter) -> Result<bool> {
+    async fn may_be_forged(
+        &mut self,
+        letter: &DeadLetter,
+        originals: &mut Originals,
+    ) -> Result<bool> {
         if self.is_enforced.is_none() {
             self.is_enforced = Some(match self.dead_letters.client.admin().who_am_i().await {
                 // The server has no access control.
@@ -179,7 +209,7 @@ impl<'a> Readers<'a> {
         if self.is_enforced == Some(false) {
             return Ok(false);
         }
-        let original = self.dead_letters.read_original(letter).await?;
+        let original = originals.read(&self.dead_letters.client, letter).await?;
         Ok(original.is_none_or(|event| !letter.is_copy_of(&event)))
     }
 }
