@@ -164,8 +164,10 @@ def dead_letters_with_one_error_are_redriven(scene: Scene, tab: Tab) -> None:
     expect(tab.page.get_by_role("dialog")).to_contain_text("Discard 4 events")
     tab.press("button", "Cancel")
     expect(tab.page.locator("#change")).to_have_count(0)
-    tab.press("link", "Redrive 3 events")
-    expect(tab.page.get_by_role("dialog")).to_be_visible()
+    # No response can arrive between the click and the look.
+    click_and_look = "(it) => (it.click(), document.querySelector('dialog[open] .busy')?.textContent)"
+    assert_equal(tab.page.get_by_role("link", name="Redrive 3 events").evaluate(click_and_look), "Loading…")
+    expect(tab.page.locator("#change")).to_be_visible()
     assert_equal(len(scene.dead_letters()), 4)
     tab.press("button", "Redrive 3 events")
     with tab.page.expect_navigation():

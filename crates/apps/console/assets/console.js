@@ -219,13 +219,22 @@ async function showChange(form) {
   if (form.isConnected) next?.click();
 }
 
+const paragraph = (properties) => Object.assign(document.createElement("p"), properties);
+const busyNote = (textContent) => paragraph({ role: "status", className: "progress busy", textContent });
+const failureNote = (textContent) => paragraph({ id: "problem", role: "alert", className: "notice broken", textContent });
+
 onClick("a[data-dialog]", async (link) => {
-  const body = await (link.closest(".picked") ? loadPicked(link) : load(link.href));
-  if (!body) return;
-  dialog.lastChild.replaceChildren(one("#change, #problem", body));
+  const loading = link.closest(".picked") ? loadPicked(link) : load(link.href);
+  if (!loading) return;
+  const note = busyNote("Loading…");
+  dialog.lastChild.replaceChildren(note);
   addressBefore = location.href;
   isStopped = false;
   dialog.showModal();
+  const body = await loading;
+  // The viewer may have closed the dialog meanwhile.
+  if (!note.isConnected) return;
+  note.replaceWith(body ? one("#change, #problem", body) : failureNote("The node did not respond. Close this and try again."));
   showChange(dialog.lastChild.firstChild);
 });
 
@@ -234,21 +243,28 @@ on("submit", "#change", async (form, event) => {
   if (form.ariaBusy) return;
   if (!one("[data-continue]", form)) form.ariaBusy = true;
   hasChanged ||= event.submitter?.value === "apply";
+  const isChanging = event.submitter?.matches("[value=apply], [data-continue]");
+  const note = busyNote(isChanging ? "Working… Keep this open until it is done." : "Loading…");
+  form.append(note);
+  if (form.ariaBusy) note.scrollIntoView({ block: "nearest" });
   const body = await load(form.action, { method: "POST", body: new URLSearchParams(new FormData(form, event.submitter)) });
   const fresh = body && one("#change", body);
   form.ariaBusy = null;
+  note.remove();
   if (fresh) {
     form.replaceWith(fresh);
     return showChange(fresh);
   }
   const silence = "The node did not respond. A change may have taken effect: reload the page and check before you repeat it.";
   one("#problem", form)?.remove();
-  one("h1", form).after(body ? one("#problem", body) : Object.assign(document.createElement("p"), { id: "problem", role: "alert", className: "notice broken", textContent: silence }));
+  one("h1", form).after(body ? one("#problem", body) : failureNote(silence));
 });
 
 on("input", "[data-expect]", (input) => input.setCustomValidity(input.value === input.dataset.expect ? "" : "The name differs."));
 onClick("[data-close]", (button) => (dialog.open ? dialog.close() : panel.contains(button) ? open(null) : (location = one(".brand").href)));
 dialog.addEventListener("close", () => {
+  // This event comes late, so the next dialog may be open already.
+  if (dialog.open) return;
   const done = one("a#done", dialog);
   dialog.lastChild.replaceChildren();
   if (done) location = done.href;
