@@ -1,6 +1,7 @@
 //! The console repairs dead letters, and the records of a queue.
 
 use anyhow::{Result, ensure};
+use quipu_client::RecordHeader;
 use quipu_client::queue::NewQueue;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
 use quipu_testkit::{read_all, until};
@@ -39,7 +40,9 @@ pub(super) async fn a_corrected_event_is_sent_once_for_its_group(plain: &Plain) 
 
     let path = "/dead-letters/typo.fees.dlq/discard";
     let discard = preview(plain, path, "pick=0@0&pick=0@1", "Discard 1 event").await?;
-    discard.confirm("", 200, "Discarded 1 event").await.map(drop)
+    discard.confirm("", 200, "Discarded 1 event").await?;
+    let list = plain.at(1).get("/dead-letters/typo.fees.dlq?q=phone").await?;
+    list.is(200, "0 matching dead letters").map(drop)
 }
 
 pub(super) async fn a_corrected_event_keeps_its_schema(plain: &Plain) -> Result<()> {
@@ -50,14 +53,17 @@ pub(super) async fn a_corrected_event_keeps_its_schema(plain: &Plain) -> Result<
     let value = |amount: u32| format!("value={}", encoded(&format!(r#"{{"amount":{amount}}}"#)));
     let publish = preview(plain, "/topics/coded/publish", &value(1), "Avro").await?;
     publish.confirm("", 200, "Published").await?;
-    let failed = read_all(&plain.client, "coded").await?.remove(0);
+    let mut failed = read_all(&plain.client, "coded").await?.remove(0);
+    failed.headers.push(RecordHeader::new("ce_id", Some("E-1".into())));
     let (writer, failure) = (DeadLetterWriter::new(&plain.client)?, Failure::lock_expired());
     Box::pin(writer.store(&failed, Some("decoder"), 1, &failure, "{topic}.dlq")).await?;
 
     let fields = format!("letters=0@0&{}", value(3));
     let edit = preview(plain, "/dead-letters/coded.dlq/edit", &fields, "Avro").await?;
     edit.confirm("", 200, "Redrove the corrected event").await?;
-    let corrected = read_all(&plain.client, "coded").await?.remove(1).value.unwrap_or_default();
+    let corrected = read_all(&plain.client, "coded").await?.remove(1);
+    ensure!(corrected.header_text("ce_correlationid") == failed.header_text("ce_id"));
+    let corrected = corrected.value.unwrap_or_default();
     // The same prefix, and 3 in Avro's zigzag encoding.
     ensure!(corrected[..5] == failed.value.unwrap_or_default()[..5] && corrected[5..] == [6]);
     Ok(())

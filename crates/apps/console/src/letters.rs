@@ -29,6 +29,8 @@ pub(crate) struct Letters {
     pub(crate) requested: BTreeSet<(u32, u64)>,
     /// The number of dead letters whose value the filter needs, but cannot decode.
     pub(crate) undecided_count: usize,
+    /// The unsettled offsets of the whole topic. Some may have no record.
+    pub(crate) open_count_max: u64,
     filter: Filter,
     decoder: Decoder,
     settled: BTreeMap<u32, Settled>,
@@ -49,8 +51,15 @@ impl Letters {
         let mut extent = Extent::of(viewer.client(), topic, &[]).await?;
         let offsets = settled.iter().map(|(partition, it)| (*partition, it.first_open())).collect();
         extent.start_at(&Cursor { topic: extent.id, offsets })?;
+
+        let mut open_count_max = 0;
+        for (partition, range) in &extent.ranges {
+            let settled = settled.get(partition).cloned().unwrap_or_default();
+            open_count_max += settled.count_open(range.start, range.end);
+        }
         Ok(Self {
             extent,
+            open_count_max,
             requested: BTreeSet::new(),
             undecided_count: 0,
             filter: Filter::default(),

@@ -49,6 +49,14 @@ struct Listing {
     causes: Vec<(Cause, Occurrences)>,
 }
 
+impl Listing {
+    /// Corrects the count of the summary, which may be older than the last repair or failure.
+    fn open_count(&self, in_summary: u64) -> u64 {
+        let listed: usize = self.causes.iter().map(|(_, occurrences)| occurrences.count).sum();
+        in_summary.min(self.letters.open_count_max).max(listed as u64)
+    }
+}
+
 /// The dead-letter topics with their open dead letters, most first.
 pub(super) fn topics(summary: &Summary) -> Vec<(&str, u64)> {
     let mut topics = Vec::from_iter(
@@ -72,18 +80,6 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         format!("quipu dlq show {}", shown::operand(name))
     };
 
-    let listed = topics.iter().filter(|(topic, open)| *open > 0 || *topic == name).take(ROWS);
-    let tabs = listed.map(|(topic, open)| {
-        let label = html! {
-            span.mono { (topic) }
-            span.count {
-                @if !summary.topics[*topic].is_complete { "at least " }
-                (shown::number(open))
-            }
-        };
-        Tab { label, url: Url::dead_letters(topic), is_current: *topic == name }
-    });
-
     let permission = format!("subscribe:{name}");
     let is_readable = !name.is_empty() && viewer.session.may(&permission).await;
     let listing = if is_readable { Some(Box::pin(read(viewer, name)).await?) } else { None };
@@ -96,6 +92,20 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     {
         return Ok(Reply::Redirect(next_part(viewer, letters).with("redirects", redirects + 1)));
     }
+
+    let listed = topics.iter().filter(|(topic, open)| *open > 0 || *topic == name).take(ROWS);
+    let tabs = listed.map(|(topic, open)| {
+        let current = listing.as_ref().filter(|_| *topic == name);
+        let open = current.map_or(*open, |it| it.open_count(*open));
+        let label = html! {
+            span.mono { (topic) }
+            span.count {
+                @if !summary.topics[*topic].is_complete { "at least " }
+                (shown::number(open))
+            }
+        };
+        Tab { label, url: Url::dead_letters(topic), is_current: *topic == name }
+    });
 
     let has_history = !name.is_empty() && viewer.session.may(READ_AUDIT).await;
     let history = html! {
@@ -207,6 +217,7 @@ async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listi
             (section(viewer, &url, &cause, kind, occurrences).await)
         }
     };
+    let noun = if viewer.has("q") { "matching dead letter" } else { "dead letter" };
     let redrive_all = redrive.keep(&viewer.query, &PARAMETERS);
     let label = if is_partial || viewer.has("q") { "Redrive these" } else { "Redrive all" };
 
@@ -214,7 +225,7 @@ async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listi
         div #tools .tools {
             (filter_form(viewer, &url))
             span.muted.grow {
-                (shown::counted(count, "dead letter")) " with "
+                (shown::counted(count, noun)) " with "
                 (shown::counted(cause_count, "error"))
                 @if is_partial { " in this part of the topic" }
             }

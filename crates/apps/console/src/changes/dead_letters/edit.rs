@@ -7,11 +7,12 @@
 use axum::http::StatusCode;
 use bytes::Bytes;
 use maud::{Markup, html};
-use quipu_client::{Record, RecordHeader, Start, TimestampMs, TopicId};
+use quipu_client::{CORRELATION_ID, Record, RecordHeader, Start, TimestampMs, TopicId};
 use quipu_gateway::{Problem, Result};
-use quipu_insight::decode::{Decoded, Form};
+use quipu_insight::decode::{Decoded, Form, Resolved};
 use quipu_insight::document::Draft;
 use quipu_insight::extent::{Cursor, Extent};
+use quipu_insight::filter::Content;
 use quipu_insight::json::Json;
 use quipu_insight::{diff, encode};
 use quipu_types::dead_letters::origin;
@@ -140,6 +141,10 @@ impl Edit<'_> {
         if record.header(EVENT_ID).is_some() {
             let id = event_id(self.topic_id, &position);
             headers.push(RecordHeader::new(EVENT_ID, Some(id.into())));
+            if let Some(id) = correlation_id(record) {
+                headers.retain(|it| it.key() != CORRELATION_ID);
+                headers.push(RecordHeader::new(CORRELATION_ID, Some(id.into())));
+            }
         }
         headers.push(RecordHeader::new(EDIT_OF, Some(position.into())));
         Ok(Record { value, headers, ..record.clone() })
@@ -260,6 +265,14 @@ fn readable(value: &Decoded) -> String {
         Form::Json | Form::Schema { .. } => Json::new(&value.text).indented(),
         Form::Text | Form::Hex => value.text.clone(),
     }
+}
+
+/// An event without a correlation id is correlated by its own id, which a correction replaces.
+fn correlation_id(record: &Record) -> Option<String> {
+    if let Some(envelope) = Content::new(record, &Resolved::default()).envelope() {
+        return Some(envelope.correlation_id);
+    }
+    record.header_text(CORRELATION_ID).or_else(|| record.header_text(EVENT_ID)).map(str::to_owned)
 }
 
 /// A UUID that differs from the failed event's, so that no service drops the correction as a repeat.
