@@ -103,7 +103,7 @@ pub(super) async fn a_queue_is_changed_as_previewed(plain: &Plain) -> Result<()>
     plain.publish([super::numbered("chores", 7)]).await?;
     purge.confirm("do", 200, "Purged").await?;
     // The markers of the changes have offsets too.
-    let records = super::read_all(&plain.client, "chores").await?;
+    let records = read_all(&plain.client, "chores").await?;
     let last = records.last().expect("a record was published").offset;
     lists(plain, "&range=0@2+0@6..", &[6, last]).await?;
     lists(plain, "&next=0@7", &[last]).await
