@@ -28,6 +28,10 @@ PACE = 0.05
 VIEWS = [{"/": 2, "/findings": 15}, {"/topics": 2}, {"/groups": 2}, {"/groups/ledger-export": 2}, {"/map": 5}]
 
 
+def progress(text: str) -> None:
+    print(time.strftime("%T"), text, file=sys.stderr)
+
+
 def timed(*arguments) -> float:
     """The duration of a request, in seconds."""
     began = time.monotonic()
@@ -113,6 +117,7 @@ def create_topics(cluster: WebCluster, count: int) -> list[str]:
     names = [f"team-{it % 100}.events-{it}" for it in range(count)]
     for start in range(0, len(names), 500):
         cluster.create_topics(dict.fromkeys(names[start : start + 500], 1))
+        progress(f"created {min(start + 500, count):,} of {count:,} topics")
     return names
 
 
@@ -143,6 +148,7 @@ def overview(args):
         trials = [(f"trial-{it}", names[it % len(names)]) for it in range(args.groups - 1)]
         list(pool.map(abandon, [trials[start::8] for start in range(8)]))
         abandon([("billing", "orders")])
+        progress("created the groups; waiting for their trends")
 
         with closing(cluster.connect()) as connection:
 
@@ -182,6 +188,7 @@ def main() -> None:
         figures = defaultdict(list)
         for label, value in benches[name](args):
             figures[label].append(value)
+            progress(f"{label}: {value:,.1f}")
         for label, it in figures.items():
             print(f"{label:48}{statistics.median(it):12,.1f}  ({min(it):,.1f} to {max(it):,.1f})", flush=True)
 
