@@ -115,9 +115,10 @@ def viewers(args):
 
 def create_topics(cluster: WebCluster, count: int) -> list[str]:
     names = [f"team-{it % 100}.events-{it}" for it in range(count)]
-    for start in range(0, len(names), 500):
-        cluster.create_topics(dict.fromkeys(names[start : start + 500], 1))
-        progress(f"created {min(start + 500, count):,} of {count:,} topics")
+    lists = [dict.fromkeys(names[start : start + 100], 1) for start in range(0, count, 100)]
+    with ThreadPoolExecutor(8) as pool:
+        for done, _ in enumerate(pool.map(cluster.create_topics, lists), 1):
+            progress(f"created {min(100 * done, count):,} of {count:,} topics")
     return names
 
 
