@@ -24,7 +24,7 @@ pub(crate) trait Field: Sized {
     }
 }
 
-/// A value that starts with its length. Only these values can be null.
+/// A value that starts with its length. A negative length stands for null.
 pub(crate) trait Sequence: Default {
     const PREFIX: Prefix;
 

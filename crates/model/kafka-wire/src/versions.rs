@@ -1,9 +1,9 @@
 //! The table of APIs: keys, versions, and the error codes that each API may return.
 //!
 //! The lowest versions are those of Kafka 4.0, or the older ones that sarama 1.38 sends by default
-//! without checking ApiVersions. The highest are at most those of Kafka 3.9. Some clients infer the
-//! broker's release from them. A version is a promise of behaviour as well as a layout, so raise a
-//! maximum only together with a test of that behaviour.
+//! without checking ApiVersions. The highest are at most those of Kafka 3.9, or of 4.0 for the two
+//! APIs of KIP-848. Some clients infer the broker's release from them. A version is a promise of
+//! behaviour as well as a layout, so raise a maximum only together with a test of that behaviour.
 
 use std::ops::RangeInclusive;
 
@@ -91,7 +91,7 @@ apis! {
         UnknownTopicOrPartition, RequestTimedOut, OffsetMetadataTooLarge, CoordinatorLoadInProgress,
         CoordinatorNotAvailable, NotCoordinator, IllegalGeneration, InvalidGroupId, UnknownMemberId,
         RebalanceInProgress, InvalidCommitOffsetSize, TopicAuthorizationFailed,
-        GroupAuthorizationFailed, GroupIdNotFound, FencedInstanceId,
+        GroupAuthorizationFailed, GroupIdNotFound, FencedInstanceId, StaleMemberEpoch,
     ];
     OffsetFetch = 9, "kafka_offset_fetch", versions 1..=9, flexible 6, errors [
         UnknownTopicOrPartition, CoordinatorLoadInProgress, NotCoordinator, InvalidGroupId,
@@ -235,6 +235,16 @@ apis! {
     ];
     ListTransactions = 66, "kafka_list_transactions", versions 0..=1, flexible 0, errors [
         CoordinatorLoadInProgress,
+    ];
+    ConsumerGroupHeartbeat = 68, "kafka_consumer_group_heartbeat",
+    versions 0..=1, flexible 0, errors [
+        CoordinatorLoadInProgress, NotCoordinator, UnknownMemberId, TopicAuthorizationFailed,
+        GroupAuthorizationFailed, InvalidRequest, GroupMaxSizeReached, FencedInstanceId,
+        FencedMemberEpoch, UnreleasedInstanceId, UnsupportedAssignor, InvalidRegularExpression,
+    ];
+    ConsumerGroupDescribe = 69, "kafka_consumer_group_describe",
+    versions 0..=1, flexible 0, errors [
+        NotCoordinator, InvalidGroupId, GroupAuthorizationFailed, GroupIdNotFound,
     ];
 }
 

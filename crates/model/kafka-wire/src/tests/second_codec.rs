@@ -183,6 +183,8 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         DescribeProducers: DescribeProducersRequest,
         DescribeTransactions: DescribeTransactionsRequest,
         ListTransactions: ListTransactionsRequest,
+        ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest,
+        ConsumerGroupDescribe: ConsumerGroupDescribeRequest,
     }
 }
 
