@@ -1,5 +1,6 @@
 //! A connection to the Kafka port, on which a test sends requests or arbitrary bytes.
 
+mod member;
 mod transactions;
 
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub use member::GroupMember;
 pub use transactions::{TransactionRequest, TransactionalProducer};
 
 /// Timeout for a response, or for the node to close the connection.

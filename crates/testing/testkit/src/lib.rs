@@ -31,7 +31,7 @@ pub use cluster::{Cluster, ClusterOptions};
 pub use dev::DevNode;
 pub use fake_clock::FakeClock;
 pub use image::Image;
-pub use kafka::{KafkaConnection, TransactionRequest, TransactionalProducer};
+pub use kafka::{GroupMember, KafkaConnection, TransactionRequest, TransactionalProducer};
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
 pub use node::{NodeProcess, quipu_binary};

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{KafkaConnection, WAIT};
 
-/// A request of a transactional producer.
+/// A request of a transactional producer or of a group member.
 pub trait TransactionRequest: ApiRequest {
     /// The error codes of a response: its own, or one per partition.
     fn codes(response: &Self::Response) -> Vec<KafkaError>;
@@ -34,6 +34,9 @@ requests! {
     InitProducerIdRequest: |it| [it.error_code],
     AddOffsetsToTxnRequest: |it| [it.error_code],
     EndTxnRequest: |it| [it.error_code],
+    ConsumerGroupHeartbeatRequest: |it| [it.error_code],
+    OffsetCommitRequest: |it| it.topics.iter()
+        .flat_map(|it| &it.partitions).map(|it| it.error_code),
     AddPartitionsToTxnRequest: |it| it.results_by_topic.iter()
         .flat_map(|it| &it.results_by_partition).map(|it| it.partition_error_code),
     TxnOffsetCommitRequest: |it| it.topics.iter()
