@@ -8,8 +8,8 @@ use crate::placement::{self, Racks, Site, WeightedShard};
 /// Default number of concurrent moves.
 pub const DEFAULT_CONCURRENT_MOVES: u32 = 2;
 
-/// Weight of a partition, where an empty shard weighs 1. An empty shard costs only its heartbeats.
-const PARTITION_WEIGHT: u64 = 16;
+/// The cost of a partition, where the heartbeats of a shard cost 1.
+const PARTITION_COST: u64 = 16;
 /// How far a node's load may deviate from the average before replicas are rebalanced automatically.
 /// Some tolerance is needed because every new topic skews the load a little.
 const TOLERANCE_PERCENT: u64 = 25;
@@ -49,7 +49,8 @@ fn has_misplaced_leader(image: &Image) -> bool {
 fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
     let shards = weighted_shards(image);
     let load = |node: NodeId| -> u64 {
-        shards.iter().filter(|shard| shard.nodes.contains(&node)).map(|shard| shard.weight).sum()
+        let hosted = shards.iter().filter(|shard| shard.nodes.contains(&node));
+        hosted.map(|shard| 1 + PARTITION_COST * shard.weight).sum()
     };
     let loads: Vec<u64> =
         sites(image, is_reachable).into_iter().map(|site| load(site.node)).collect();
@@ -82,7 +83,7 @@ fn weighted_shards(image: &Image) -> Vec<WeightedShard> {
         .map(|(shard, record)| WeightedShard {
             shard: *shard,
             nodes: record.nodes(),
-            weight: 1 + PARTITION_WEIGHT * image.partition_count(*shard) as u64,
+            weight: image.partition_count(*shard) as u64,
         })
         .collect()
 }

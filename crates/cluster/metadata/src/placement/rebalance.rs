@@ -1,6 +1,6 @@
 //! Computes the replica moves that balance the load across nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_types::{NodeId, ShardId};
 
@@ -13,12 +13,15 @@ pub struct WeightedShard {
     pub shard: ShardId,
     /// Its nodes; the first is its preferred leader.
     pub nodes: Vec<NodeId>,
-    /// The load that each replica puts on its node.
+    /// The load that each replica puts on its node. It is 0 for an empty shard.
     pub weight: u64,
 }
 
 /// Returns the moves that spread each replica set over the racks, and then as few moves as are
 /// needed to balance replicas and leaderships. Empty if there is nothing to improve.
+///
+/// Empty shards receive the next partitions of their replication factor. They therefore do not
+/// compensate for load, but even out the number of shards with that factor.
 ///
 /// Replicas on nodes that are not in `sites` stay in place. The controller moves replicas off
 /// decommissioning nodes separately.
@@ -31,19 +34,22 @@ pub fn rebalance(
     shards: &[WeightedShard],
     leader_nodes: &[NodeId],
 ) -> Vec<ReplicaMove> {
-    let mut balance = Balance { racks: Racks::of(sites), leader_nodes, shards: shards.to_vec() };
+    let mut balance = Balance {
+        racks: Racks::of(sites),
+        leader_nodes,
+        shards: shards.to_vec(),
+        measure: Measure::Weight,
+    };
 
     while let Some(change) = balance.next_rack_move() {
         balance.apply(change);
     }
-    while let Some(change) = balance.next_replica_move() {
-        balance.apply(change);
-    }
-    while let Some(change) = balance.next_leader_rack_move() {
-        balance.apply(change);
-    }
-    while let Some(change) = balance.next_leader_move() {
-        balance.apply(change);
+    balance.even_out();
+
+    let factors: BTreeSet<usize> = shards.iter().map(|shard| shard.nodes.len()).collect();
+    for factor in factors {
+        balance.measure = Measure::Count { factor };
+        balance.even_out();
     }
 
     let mut moves = Vec::new();
@@ -59,6 +65,31 @@ struct Balance<'a> {
     racks: Racks<'a>,
     leader_nodes: &'a [NodeId],
     shards: Vec<WeightedShard>,
+    measure: Measure,
+}
+
+/// What counts as the load of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Measure {
+    Weight,
+    /// The number of shards with this replication factor.
+    Count {
+        factor: usize,
+    },
+}
+
+impl Measure {
+    fn load_of(self, shard: &WeightedShard) -> u64 {
+        match self {
+            Self::Weight => shard.weight,
+            Self::Count { factor } => u64::from(shard.nodes.len() == factor),
+        }
+    }
+
+    /// No data is copied for the sake of a count.
+    fn may_move(self, shard: &WeightedShard) -> bool {
+        self == Self::Weight || shard.weight == 0
+    }
 }
 
 /// New nodes for one of [`Balance::shards`].
@@ -68,6 +99,19 @@ struct Change {
 }
 
 impl Balance<'_> {
+    /// Balances the replicas, and then the leaderships.
+    fn even_out(&mut self) {
+        while let Some(change) = self.next_replica_move() {
+            self.apply(change);
+        }
+        while let Some(change) = self.next_leader_rack_move() {
+            self.apply(change);
+        }
+        while let Some(change) = self.next_leader_move() {
+            self.apply(change);
+        }
+    }
+
     /// Finds a replica to move to a rack that has fewer replicas of its shard. It prefers the least
     /// loaded target and the most loaded source. Each move reduces the crowding of a set, so the
     /// caller's loop terminates.
@@ -155,7 +199,7 @@ impl Balance<'_> {
         self.loads(|shard| &shard.nodes[..shard.nodes.len().min(1)])
     }
 
-    /// The load of each node, lowest first. A shard adds its weight to its `counted_nodes`.
+    /// The load of each node, lowest first. A shard adds its load to its `counted_nodes`.
     fn loads<'b>(
         &'b self,
         counted_nodes: impl Fn(&'b WeightedShard) -> &'b [NodeId],
@@ -164,7 +208,7 @@ impl Balance<'_> {
         for shard in &self.shards {
             for node in counted_nodes(shard) {
                 if let Some(load) = loads.get_mut(node) {
-                    *load += shard.weight;
+                    *load += self.measure.load_of(shard);
                 }
             }
         }
@@ -187,13 +231,14 @@ impl Balance<'_> {
             for (target_load, target) in loads {
                 let gap = source_load.saturating_sub(*target_load);
                 let changes = self.shards.iter().enumerate().filter_map(|(shard_index, shard)| {
-                    // The weight must be less than the gap; otherwise the two nodes would merely
+                    let load = self.measure.load_of(shard);
+                    // The load must be less than the gap; otherwise the two nodes would merely
                     // swap loads.
-                    if !(1..gap).contains(&shard.weight) {
+                    if !(1..gap).contains(&load) || !self.measure.may_move(shard) {
                         return None;
                     }
                     let nodes = nodes_after(shard, *source, *target)?;
-                    let remaining_gap = (2 * shard.weight).abs_diff(gap);
+                    let remaining_gap = (2 * load).abs_diff(gap);
                     Some((remaining_gap, Change { shard_index, nodes }))
                 });
                 if let Some((_, best)) = changes.min_by_key(|(remaining_gap, _)| *remaining_gap) {
@@ -207,8 +252,6 @@ impl Balance<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -261,6 +304,23 @@ mod tests {
         let even = [shard(1, &[1, 2, 3], 5), shard(2, &[2, 3, 1], 5), shard(3, &[3, 1, 2], 5)];
         assert_eq!(rebalance(&sites(3, 1), &even, &[]), []);
         assert_eq!(rebalance(&[], &even, &[]), []);
+    }
+
+    #[test]
+    fn empty_shards_even_out_the_number_of_shards_of_each_replication_factor() {
+        let mut before = vec![shard(1, &[1, 2, 3], 8)];
+        before.extend((2..=5).map(|id| shard(id, &[1, 2, 3], 0)));
+        before.extend((6..=10).map(|id| shard(id, &[1], 0)));
+
+        let mut balanced = after(&before, &rebalance(&sites(5, 1), &before, &[]));
+        assert_eq!(balanced[0], before[0], "no data is copied");
+        assert_eq!(rebalance(&sites(5, 1), &balanced, &[]), []);
+
+        for shard in &mut balanced {
+            shard.weight = 1;
+        }
+        assert_eq!(loads(&balanced[..5], 5), [3; 5]);
+        assert_eq!(loads(&balanced[5..], 5), [1; 5]);
     }
 
     #[test]
@@ -318,7 +378,7 @@ mod tests {
         fn sets_stay_whole_and_no_gap_grows(
             nodes in 3_u64..8,
             racks in 1_u64..4,
-            weights in prop::collection::vec((1_u64..50, 0_u64..8, 1_u64..4), 0..20),
+            weights in prop::collection::vec((0_u64..10, 0_u64..8, 1_u64..4), 0..20),
         ) {
             let before: Vec<WeightedShard> = (1..)
                 .zip(&weights)
