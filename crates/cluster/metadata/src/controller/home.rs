@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_consensus::encoding::Payload;
-use quipu_types::{NodeId, ReplicaId, ShardId};
+use quipu_types::{NodeId, ReplicaId, ShardId, StartId};
 
 use super::Controller;
 use super::liveness::Liveness;
@@ -20,11 +20,24 @@ const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// Per-shard backoff after a leadership transfer, because each attempt briefly blocks the shard's
 /// writes.
 const BACKOFF: Duration = Duration::from_secs(5);
+/// The backoff doubles up to this limit while a node keeps losing the leadership that it gets back.
+/// A node can be reachable, but too slow to renew its lease.
+const BACKOFF_MAX: Duration = Duration::from_secs(160);
 
 /// Performs transfers one at a time, with a per-shard backoff.
 #[derive(Debug, Default)]
 pub(super) struct PreferredLeaderTransfers {
     not_before: BTreeMap<ShardId, Duration>,
+    completed: BTreeMap<ShardId, Completed>,
+}
+
+/// The latest successful transfer of a shard.
+#[derive(Debug)]
+struct Completed {
+    transfer: Transfer,
+    at: Duration,
+    /// The pause before another transfer to the same process.
+    backoff: Duration,
 }
 
 /// A pending leadership transfer.
@@ -35,6 +48,7 @@ struct Transfer {
     target: ReplicaId,
     /// The node of the preferred leader, `target`.
     home: NodeId,
+    home_start: StartId,
 }
 
 impl PreferredLeaderTransfers {
@@ -67,6 +81,7 @@ impl PreferredLeaderTransfers {
 
         match call.await {
             Ok(_) => {
+                self.record_success(transfer, controller.clock.monotonic());
                 tracing::info!(shard = %transfer.shard, source = %transfer.source, home = %transfer.home, "leadership moved back to the preferred leader");
             }
             Err(error) => {
@@ -76,6 +91,18 @@ impl PreferredLeaderTransfers {
 
         // Back off after a success too, because the leader hint may take a moment to update.
         self.not_before.insert(transfer.shard, controller.clock.monotonic() + BACKOFF);
+    }
+
+    fn record_success(&mut self, transfer: Transfer, now: Duration) {
+        let recent = self.previous(transfer).filter(|it| now < it.at + BACKOFF_MAX * 2);
+        let backoff = recent.map_or(BACKOFF, |it| BACKOFF_MAX.min(it.backoff * 2));
+        self.completed.insert(transfer.shard, Completed { transfer, at: now, backoff });
+    }
+
+    /// The shard's latest successful transfer, if it went to the same process.
+    fn previous(&self, transfer: Transfer) -> Option<&Completed> {
+        let process = |it: Transfer| (it.home, it.home_start);
+        self.completed.get(&transfer.shard).filter(|it| process(it.transfer) == process(transfer))
     }
 
     fn due_transfers<'a>(
@@ -88,22 +115,24 @@ impl PreferredLeaderTransfers {
         image.shards.iter().filter_map(move |(shard, record)| {
             let (target, home) = record.preferred()?;
             let source = leader_of(*shard).filter(|source| *source != home)?;
+            let home_start = liveness.start_of(home)?;
+            let transfer = Transfer { shard: *shard, source, target, home, home_start };
+
             let may_home_lead = image.nodes.get(&home).is_none_or(|node| node.state.may_lead());
             let is_due = may_home_lead
                 && !record.is_moving()
                 && self.not_before.get(shard).is_none_or(|retry_at| now >= *retry_at)
+                && self.previous(transfer).is_none_or(|it| now >= it.at + it.backoff)
                 && liveness.is_steady(home, STEADY_AFTER, now)
                 && liveness.is_resolvable(home)
                 && liveness.is_alive(source);
-            is_due.then_some(Transfer { shard: *shard, source, target, home })
+            is_due.then_some(transfer)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::StartId;
-
     use super::*;
     use crate::image::ShardRecord;
 
@@ -169,10 +198,36 @@ mod tests {
     }
 
     #[test]
+    fn a_process_that_keeps_losing_a_leadership_gets_it_back_less_often() {
+        let image = image();
+        let mut transfers = PreferredLeaderTransfers::default();
+        let mut transfer_times = |liveness: &Liveness, seconds: std::ops::Range<u64>| {
+            let mut times = Vec::new();
+            for now in seconds.map(Duration::from_secs) {
+                let led_by_two = |_| Some(NodeId::new(2));
+                let due = transfers.due_transfers(&image, liveness, led_by_two, now).next();
+                if let Some(transfer) = due {
+                    transfers.record_success(transfer, now);
+                    times.push(now.as_secs());
+                }
+            }
+            times
+        };
+
+        let mut liveness = alive_since(0, &[1, 2]);
+        assert_eq!(transfer_times(&liveness, 0..500), [5, 10, 20, 40, 80, 160, 320, 480]);
+        assert_eq!(transfer_times(&liveness, 800..840), [800, 805, 815, 835], "after a long term");
+
+        let restarted = [1, 2].map(|node| (NodeId::new(node), StartId::from_bytes([1; 16])));
+        liveness.observe(restarted.into_iter(), |_| true, Duration::from_secs(840));
+        assert_eq!(transfer_times(&liveness, 840..855), [845, 850], "after a restart");
+    }
+
+    #[test]
     fn a_shard_in_backoff_does_not_block_the_next_shard() {
         let second = Duration::from_secs;
         let not_before = BTreeMap::from([(ShardId::new(1), second(20))]);
-        let preferred_leaders = PreferredLeaderTransfers { not_before };
+        let preferred_leaders = PreferredLeaderTransfers { not_before, completed: BTreeMap::new() };
         let all = alive_since(0, &[1, 2, 3]);
         let led_by_three = |_| Some(NodeId::new(3));
         let due = preferred_leaders

@@ -49,6 +49,11 @@ impl Liveness {
         self.reachable.contains_key(&node)
     }
 
+    /// The start id of a reachable node.
+    pub(super) fn start_of(&self, node: NodeId) -> Option<StartId> {
+        self.reachable.get(&node).map(|known| known.start)
+    }
+
     /// Whether a node has been reachable for so long that clients resolve its name to it.
     pub(super) fn is_resolvable(&self, node: NodeId) -> bool {
         self.is_steady(node, self.dns_cache_time, self.observed_at)
