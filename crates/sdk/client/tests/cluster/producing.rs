@@ -5,10 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::StreamExt;
 use quipu_client::{
-    Acks, Codec, Effect, Error, ErrorCode, NewRecord, Producer, ProducerBuilder, TryEnqueueError,
+    Acks, Client, Codec, Effect, Error, ErrorCode, NewRecord, Producer, ProducerBuilder,
+    TryEnqueueError,
 };
 use quipu_proto::v1;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_stream::wrappers::TcpListenerStream;
 
 use crate::fake::{Act, Cluster, soon};
 
@@ -247,6 +251,43 @@ async fn a_silent_leader_is_left_once_another_leads() {
         receipt.expect("the event is delivered before the stream times out").unwrap().offset,
         Some(0)
     );
+}
+
+/// Forwards each connection to `target` after `delay`.
+async fn relay(listener: TcpListener, target: &str, delay: Duration) {
+    let forwarding =
+        TcpListenerStream::new(listener).for_each_concurrent(None, |near| async move {
+            let mut near = near.unwrap();
+            tokio::time::sleep(delay).await;
+            let mut far = TcpStream::connect(target).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+        });
+    forwarding.await;
+}
+
+#[tokio::test]
+async fn a_slow_connection_is_abandoned_only_if_another_node_leads() {
+    let never = Duration::from_secs(3_600);
+    for (delay, leader) in [(Duration::from_secs(1), 2), (never, 1)] {
+        let cluster = Cluster::start(2, 1).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = cluster.address(2);
+        cluster.lock().nodes.insert(2, listener.local_addr().unwrap().to_string());
+        cluster.lead(&[Some(2)]);
+
+        // Neither a timeout nor a periodic refresh reveals the other leader.
+        let builder = Client::builder(&cluster.address(1)).service("test");
+        let builder = builder.connect_timeout(never).metadata_refresh(never);
+        let producer = single(builder.connect().await.unwrap().producer());
+        let delivery = producer.enqueue(NewRecord::new("fees", "0")).await.unwrap();
+        cluster.lead(&[Some(leader)]);
+
+        tokio::select! {
+            receipt = delivery => assert_eq!(receipt.unwrap().offset, Some(0)),
+            () = relay(listener, &target, delay) => unreachable!("the relay never stops"),
+            () = tokio::time::sleep(Duration::from_secs(30)) => panic!("no delivery to {leader}"),
+        }
+    }
 }
 
 #[tokio::test]

@@ -278,9 +278,7 @@ impl Sender {
             let (Some(link), Some(oldest)) = (node.link.id(), node.oldest()) else { continue };
             let silent_for = now.saturating_sub(oldest.sent_at.max(node.responded_at));
             let waited = now.saturating_sub(oldest.sent_at);
-            let overdue_after =
-                if node.link.is_connecting() { CONNECT_OVERDUE_AFTER } else { OVERDUE_AFTER };
-            let is_suspect = silent_for >= UNRESPONSIVE_AFTER || waited >= overdue_after;
+            let is_suspect = is_suspect(node.link.is_connecting(), silent_for, waited);
             if is_suspect {
                 self.client.want_refresh();
             }
@@ -307,6 +305,12 @@ impl Sender {
     }
 }
 
+/// Whether to check for another leader. The stream stays open unless there is one.
+fn is_suspect(is_connecting: bool, silent_for: Duration, waited: Duration) -> bool {
+    let overdue_after = if is_connecting { CONNECT_OVERDUE_AFTER } else { OVERDUE_AFTER };
+    silent_for >= UNRESPONSIVE_AFTER || waited >= overdue_after
+}
+
 /// Whether the leader may have changed after this error. Besides the routing errors, there are two:
 /// a node with a full disk transfers its leaderships, and a leader that cannot reach a quorum may
 /// have been replaced without knowing it.
@@ -322,5 +326,20 @@ fn stored_from_proto(result: v1::ProduceResult, address: &str) -> Result<Stored,
             is_duplicate: result.is_duplicate,
             log_append_time: result.log_append_time_ms.map(TimestampMs::new),
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_suspect_sooner_while_it_opens() {
+        for (is_connecting, waited_ms, expected) in
+            [(true, 499, false), (true, 500, true), (false, 1_999, false), (false, 2_000, true)]
+        {
+            let waited = Duration::from_millis(waited_ms);
+            assert_eq!(is_suspect(is_connecting, waited, waited), expected, "{waited:?}");
+        }
     }
 }
