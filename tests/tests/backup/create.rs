@@ -54,7 +54,18 @@ async fn a_flipped_byte_is_named_and_the_next_backup_copies_its_offsets_again() 
     content[15] ^= 1;
     std::fs::write(&file, content)?;
     expect(operator, "backup verify saved", 0, "is complete").await?;
+
+    // A forged erasure fails the check, but does not stop it.
+    let (repository, _) = newest(&location).await?;
+    let erasures = location.join(repository.cluster().to_string()).join("erasures");
+    std::fs::create_dir_all(&erasures)?;
+    let (key_id_start, _) = name.rmatch_indices('.').nth(1).context("no key id")?;
+    let forged = format!("9-0.json.zst{}", &name[key_id_start..]);
+    std::fs::write(erasures.join(&forged), "forged")?;
+    expect(operator, "backup verify saved", 1, &format!("{forged} is damaged")).await?;
     expect(operator, "backup verify saved --thorough", 1, &name).await?;
+    std::fs::remove_dir_all(erasures)?;
+
     expect(operator, "backup list saved", 0, "damaged").await?;
     expect(operator, "backup prune saved --keep 0s", 1, "nothing was pruned").await?;
 

@@ -268,8 +268,9 @@ async fn verify(
     let repository = open(&source.location, source.cluster, &source.key).await?;
     let chosen = repository.choose(at).await?;
     let manifest = repository.manifest(chosen).await?;
-    // A restore also reads the saved erasures, so check that they load.
-    repository.later_erasures(&manifest).await?;
+    // A restore also reads the saved erasures, so check that they load. A damaged or forged one
+    // must not keep damaged objects from being found and marked.
+    let erasures = repository.later_erasures(&manifest).await;
 
     let bar = Bar::bytes("verifying");
     let damage = if thorough {
@@ -290,6 +291,7 @@ async fn verify(
             output::json(&document)?;
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
+        Format::Table if damage.is_empty() && erasures.is_err() => {}
         Format::Table if damage.is_empty() => {
             manifest.check_none_missing()?;
             let (state, hint) = if thorough {
@@ -312,6 +314,7 @@ async fn verify(
         }
     }
 
+    erasures?;
     ensure!(
         damage.is_empty(),
         "backup {taken_at} has {}; run `quipu backup create`, which copies those offsets again if \
