@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The API of the Kubernetes cluster in which this process runs.
 ///
 /// Requests are retried, so each must be idempotent. The exit code of an error gives its kind.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Api {
     client: Client,
     origin: String,

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quipu_types::health::{EMPTY_DIRECTORY, NO_PERMIT};
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::api::Api;
+use super::release::Pod;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::{output, readiness};
 
@@ -24,17 +24,22 @@ pub(super) async fn stuck(api: &Api, selector: &str) -> anyhow::Error {
     let mut waiting_since: BTreeMap<(SocketAddr, Duration), Instant> = BTreeMap::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        // An outage of the API must not end the hook's work.
-        let Ok(pods) = api.list(&api.core("pods"), selector).await else { continue };
+        let pods = match api.list(&api.core("pods"), selector).await {
+            Ok(pods) => pods,
+            // Replicas move without the API, so this must not end the hook's work.
+            Err(error) => {
+                output::note(&format!("warning: cannot check for empty volumes: {error:#}"));
+                continue;
+            }
+        };
 
         let previous = std::mem::take(&mut waiting_since);
-        for pod in &pods {
-            let Some(address) = metrics_address(pod) else { continue };
+        for pod in pods.into_iter().map(Pod) {
+            let Some(address) = pod.metrics_address() else { continue };
             let Some(problem) = readiness::problem(address).await else { continue };
             let Some(limit) = wait_limit(&problem) else { continue };
 
-            let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-            let message = format!("pod {name} waits: {problem}");
+            let message = format!("pod {} waits: {problem}", pod.name());
             let since = previous.get(&(address, limit)).copied();
             match since {
                 Some(since) if since.elapsed() >= limit => {
@@ -53,15 +58,4 @@ fn wait_limit(problem: &str) -> Option<Duration> {
         return Some(NO_PERMIT_WAIT);
     }
     problem.starts_with(EMPTY_DIRECTORY).then_some(EMPTY_WAIT)
-}
-
-/// Returns `None` if the pod has not started, or is terminating.
-pub(super) fn metrics_address(pod: &Value) -> Option<SocketAddr> {
-    if !pod["metadata"]["deletionTimestamp"].is_null() {
-        return None;
-    }
-    let node = pod["spec"]["containers"].as_array()?.iter().find(|it| it["name"] == "quipu")?;
-    let port = node["ports"].as_array()?.iter().find(|it| it["name"] == "metrics")?;
-    let port = u16::try_from(port["containerPort"].as_u64()?).ok()?;
-    Some(SocketAddr::new(pod["status"]["podIP"].as_str()?.parse().ok()?, port))
 }

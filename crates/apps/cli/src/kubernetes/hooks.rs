@@ -45,7 +45,7 @@ pub(super) async fn before(global: &Global) -> anyhow::Result<()> {
 /// Deletes the logins of removed components, and waits until new nodes have received replicas.
 pub(super) async fn after(global: &Global) -> anyhow::Result<()> {
     let hook = Hook::start(global).await?;
-    let api = Api::in_cluster()?;
+    let api = hook.api.clone();
     let selector = format!("quipu/cluster={}", hook.wanted.set.name());
     // Scaling can be interrupted at any point, and the next hook continues it.
     tokio::select! {
@@ -164,7 +164,7 @@ impl<'a> Hook<'a> {
     /// Probes the nodes, because a pod also counts as unready if its kubelet cannot reach the API.
     async fn check_down(&self) -> anyhow::Result<()> {
         for (ordinal, pod) in &self.live.pods {
-            let Some(address) = empty::metrics_address(&pod.0) else { continue };
+            let Some(address) = pod.metrics_address() else { continue };
             let is_ready = readiness::is_ready(address).await;
             ensure!(
                 !is_ready,
@@ -291,7 +291,7 @@ impl<'a> Hook<'a> {
 
         let mut servers = Vec::new();
         for (ordinal, pod) in &pods {
-            let port = pod.client_port().context("a pod has no port named client")?;
+            let port = pod.port("client").context("a pod has no port named client")?;
             servers.push(format!("{}-{ordinal}.{domain}:{port}", set.name()));
         }
         let mut global = self.global.clone();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quipu_runtime::Clock;
 use quipu_types::ClusterId;
-use serde_json::{Value, json};
+use serde_json::json;
 use uuid::Uuid;
 
 use super::api::Api;
@@ -144,7 +144,7 @@ async fn report_empty_volume(api: &Api, name: &str, args: &InitPodArgs, cluster:
 async fn update_record(api: &Api, name: &str, cluster: ClusterId) -> anyhow::Result<()> {
     let id = cluster.to_string();
     if record_if_absent(api, name, &id).await? != id {
-        api.patch(&record::path(api, name), &new_record(name, &id)).await?;
+        api.patch(&record::path(api, name), &record::new(name, &id)).await?;
     }
     Ok(())
 }
@@ -154,21 +154,11 @@ async fn record_if_absent(api: &Api, name: &str, id: &str) -> anyhow::Result<Str
     let path = record::path(api, name);
     let mut found = api.get(&path).await?;
     if found.is_none() {
-        api.create(&api.core("configmaps"), &new_record(name, id)).await?;
+        api.create(&api.core("configmaps"), &record::new(name, id)).await?;
         found = api.get(&path).await?;
     }
     let found = found.with_context(|| format!("{path} was deleted concurrently"))?;
     Ok(found["data"]["id"].as_str().unwrap_or_default().to_owned())
-}
-
-/// The record has no owner and none of the release's labels, so that no tool prunes it.
-fn new_record(name: &str, id: &str) -> Value {
-    json!({
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": { "name": format!("{name}-cluster-id"), "labels": { "quipu/cluster": name } },
-        "data": { "id": id },
-    })
 }
 
 async fn briefly<T>(request: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

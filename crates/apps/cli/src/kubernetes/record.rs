@@ -1,6 +1,6 @@
-//! The sizes that the hooks add to the record of the cluster, which outlives the release.
+//! The record of the cluster: a ConfigMap with its id and its size, which outlives the release.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::api::Api;
 use crate::exit::{NOT_FOUND, code_of};
@@ -10,8 +10,22 @@ pub(super) const ACCEPTED: &str = "accepted-replicas";
 /// The number of pods over which the post hook has last spread the data.
 pub(super) const SPREAD: &str = "spread-replicas";
 
+/// The record has no owner and none of the release's labels, so that no tool prunes it.
+pub(super) fn new(name: &str, id: &str) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": { "name": object_name(name), "labels": { "quipu/cluster": name } },
+        "data": { "id": id },
+    })
+}
+
 pub(super) fn path(api: &Api, name: &str) -> String {
-    api.core(&format!("configmaps/{name}-cluster-id"))
+    api.core(&format!("configmaps/{}", object_name(name)))
+}
+
+fn object_name(name: &str) -> String {
+    format!("{name}-cluster-id")
 }
 
 pub(super) async fn size(api: &Api, name: &str, key: &str) -> anyhow::Result<Option<u64>> {

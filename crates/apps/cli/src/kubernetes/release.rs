@@ -1,6 +1,7 @@
 //! A release as the chart wants it, and as Kubernetes has it.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use anyhow::Context;
 use serde::Deserialize;
@@ -98,6 +99,10 @@ impl StatefulSet {
 pub(super) struct Pod(pub(super) Value);
 
 impl Pod {
+    pub(super) fn name(&self) -> &str {
+        text(&self.0["metadata"]["name"])
+    }
+
     pub(super) fn revision(&self) -> &str {
         annotation(&self.0, "quipu/revision")
     }
@@ -115,8 +120,18 @@ impl Pod {
         find(&self.container()?["env"], name)?["value"].as_str()
     }
 
-    pub(super) fn client_port(&self) -> Option<u64> {
-        find(&self.container()?["ports"], "client")?["containerPort"].as_u64()
+    pub(super) fn port(&self, name: &str) -> Option<u16> {
+        let port = find(&self.container()?["ports"], name)?;
+        u16::try_from(port["containerPort"].as_u64()?).ok()
+    }
+
+    /// `None` if the pod has not started, or is terminating.
+    pub(super) fn metrics_address(&self) -> Option<SocketAddr> {
+        if self.is_terminating() {
+            return None;
+        }
+        let ip = text(&self.0["status"]["podIP"]).parse().ok()?;
+        Some(SocketAddr::new(ip, self.port("metrics")?))
     }
 
     /// `None` without TLS.
@@ -175,7 +190,7 @@ impl Live {
         // A terminating pod may serve for long, unless the whole cluster stops.
         let is_running = set.as_ref().is_some_and(|it| !it.is_stopped());
         let pods = pods.into_iter().map(Pod).filter(|pod| is_running || !pod.is_terminating());
-        let pods = pods.filter_map(|pod| Some((ordinal(text(&pod.0["metadata"]["name"]))?, pod)));
+        let pods = pods.filter_map(|pod| Some((ordinal(pod.name())?, pod)));
 
         let claims = claims.iter().filter_map(|claim| {
             let (volume, pod) = text(&claim["metadata"]["name"]).split_once('-')?;
