@@ -27,6 +27,8 @@ const KEEP_TIMEOUT: Duration = Duration::from_secs(30);
 const RESTART_WAIT: Duration = Duration::from_secs(30);
 /// How long all pods must stay unready before they are replaced together.
 const DOWN_WAIT: Duration = Duration::from_secs(15);
+/// How often a scale-down is repeated for pods that have joined again. They may be in a crash loop.
+const REJOINS_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Refuses an unsafe change, or prepares the cluster for it.
@@ -209,11 +211,28 @@ impl<'a> Hook<'a> {
     }
 
     async fn remove_nodes(&self) -> anyhow::Result<()> {
-        let args = ScaleArgs { remove_only: true, ..self.scale_args() };
-        self.scale(args).await.with_context(|| {
+        Box::pin(self.scale_down()).await.with_context(|| {
             let nodes = self.live.nodes();
             format!("the surplus pods may not stop; repeat the change, or set replicas={nodes}")
         })
+    }
+
+    /// A removed pod that restarts joins as a new node, which is then removed too.
+    async fn scale_down(&self) -> anyhow::Result<()> {
+        let admin = connect::client(&self.connection()?).await?.admin();
+        let args = || ScaleArgs { remove_only: true, ..self.scale_args() };
+        for _ in 0..REJOINS_MAX {
+            let nodes = admin.describe_cluster().await?.nodes;
+            let members = Vec::from_iter(nodes.iter().map(|it| it.node_id));
+            let Err(error) = self.scale(args()).await else { return Ok(()) };
+
+            let remaining = admin.scale(self.preview()).await;
+            if !remaining.is_ok_and(|it| plan::removes_only_new_nodes(&it, &members)) {
+                return Err(error);
+            }
+            output::note("a surplus pod has joined as a new node: removing that node too");
+        }
+        self.scale(args()).await
     }
 
     /// Records the number of pods to which this generation of the StatefulSet may shrink.
@@ -242,13 +261,7 @@ impl<'a> Hook<'a> {
     /// Uneven load alone is no reason to scale, so that a sync does not undo manual moves.
     async fn is_scaled(&self) -> anyhow::Result<bool> {
         let admin = connect::client(&self.connection()?).await?.admin();
-        let preview = ScaleRequest {
-            addresses: self.wanted.peers.clone(),
-            lower_replication: self.wanted.lower_replication,
-            validate_only: true,
-            ..ScaleRequest::default()
-        };
-        let plan = admin.scale(preview).await?;
+        let plan = admin.scale(self.preview()).await?;
         let has_members = plan.missing.is_empty() && plan.keep.is_empty() && plan.remove.is_empty();
 
         // Shard 0 is the metadata group, which a new node joins without a rebalance.
@@ -262,6 +275,15 @@ impl<'a> Hook<'a> {
         let has_grown = spread_over.is_some_and(|pods| pods < set.nodes());
         let is_spread = !plan.needs_rebalance || (are_all_used && !has_grown);
         Ok(has_members && plan.pending.is_empty() && is_spread)
+    }
+
+    fn preview(&self) -> ScaleRequest {
+        ScaleRequest {
+            addresses: self.wanted.peers.clone(),
+            lower_replication: self.wanted.lower_replication,
+            validate_only: true,
+            ..ScaleRequest::default()
+        }
     }
 
     fn scale_args(&self) -> ScaleArgs {

@@ -5,6 +5,7 @@ mod storage;
 mod tests;
 
 use anyhow::{bail, ensure};
+use quipu_client::ScalePlan;
 
 use super::release::{Live, StatefulSet, Wanted};
 
@@ -43,6 +44,14 @@ pub(super) fn steps(wanted: &Wanted, live: &Live) -> anyhow::Result<Vec<Step>> {
     } else {
         while_down(&wanted.set, live)
     }
+}
+
+/// Whether nodes have joined since a scale-down of these members began, and no other command has
+/// overruled it.
+pub(super) fn removes_only_new_nodes(remaining: &ScalePlan, members: &[u64]) -> bool {
+    let ScalePlan { remove, keep, invite, uninvite, .. } = remaining;
+    let is_list_current = keep.is_empty() && invite.is_empty() && uninvite.is_empty();
+    is_list_current && !remove.is_empty() && remove.keys().all(|node| !members.contains(node))
 }
 
 fn while_serving(wanted: &StatefulSet, live: &Live) -> Vec<Step> {

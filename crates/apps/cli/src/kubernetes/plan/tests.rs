@@ -1,6 +1,7 @@
+use quipu_client::ScalePlan;
 use serde_json::{Value, json};
 
-use super::steps;
+use super::{removes_only_new_nodes, steps};
 use crate::kubernetes::release::{Live, StatefulSet, Wanted};
 
 /// The StatefulSet for values such as `replicas=5 stopped=true`.
@@ -155,5 +156,22 @@ fn each_change_of_a_release_is_prepared_or_refused() {
     ] {
         let outcome = outcome(before, pods, after);
         assert!(outcome.contains(expected), "{before:?} with {pods} to {after:?}: {outcome}");
+    }
+}
+
+#[test]
+fn a_scale_down_is_repeated_for_a_restarted_pod_but_not_against_another_command() {
+    let removing = |nodes: &[u64]| ScalePlan {
+        remove: nodes.iter().map(|node| (*node, String::new())).collect(),
+        ..ScalePlan::default()
+    };
+    for (remaining, expected) in [
+        (removing(&[6]), true),
+        (removing(&[]), false),
+        (removing(&[4, 6]), false),
+        (ScalePlan { uninvite: vec!["quipu-4:9292".to_owned()], ..removing(&[6]) }, false),
+        (ScalePlan { keep: removing(&[3]).remove, ..removing(&[6]) }, false),
+    ] {
+        assert_eq!(removes_only_new_nodes(&remaining, &[1, 2, 3, 4, 5]), expected, "{remaining:?}");
     }
 }
