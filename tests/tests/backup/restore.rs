@@ -116,6 +116,7 @@ async fn three_nodes_fit_into_one_and_one_into_three_with_positions_schemas_and_
         let denied =
             secured.run(&["backup", "restore", &location], &[("QUIPU_TOKEN", &token)]).await?;
         ensure!(denied.code == Some(4) && denied.stderr.contains("govern"), "{denied:?}");
+        ensure!(denied.stderr.contains("restoring=true"), "{denied:?}");
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ use crate::manifest::{ErasureId, InvalidManifest, Manifest, Object, is_run};
 use crate::marks::subject_of;
 use crate::reader::MISSING;
 use crate::vault::Vault;
+use crate::verify::Summary;
 
 /// Maximum size of a JSON file, such as a manifest, after decompression. This is enough for a
 /// manifest with four million objects.
@@ -93,27 +94,41 @@ impl Repository {
     /// Opens the backups of `cluster`, or of the only cluster in a location.
     pub async fn open(objects: Vault, cluster: Option<ClusterId>) -> Result<Self> {
         let mut repositories = Self::all(&objects).await?;
+        let chosen = match (cluster, repositories.len()) {
+            (_, 0) => return Err(Self::no_backup(&objects).await),
+            (None, count) => (count == 1).then_some(0),
+            (Some(id), _) => repositories.iter().position(|it| it.cluster == id),
+        };
+        if let Some(index) = chosen {
+            return Ok(repositories.remove(index));
+        }
+
         let mut descriptions = Vec::new();
         for repository in &repositories {
-            let state = match repository.choose(Some(TimestampMs::new(i64::MAX))).await {
-                Ok(newest) => format!("last backup {}", time_text(newest)),
-                Err(Error::WrongKey { .. }) => "the key does not match".to_owned(),
-                Err(error) => return Err(error),
-            };
+            let state = Box::pin(repository.describe_newest()).await?;
             descriptions.push(format!("{} ({state})", repository.cluster));
         }
 
         let location = objects.to_string();
         let known = descriptions.join(", ");
-        match (cluster, repositories.len()) {
-            (_, 0) => Err(Self::no_backup(&objects).await),
-            (None, 1) => Ok(repositories.remove(0)),
-            (None, _) => Err(Error::SeveralClusters { location, known }),
-            (Some(id), _) => repositories
-                .into_iter()
-                .find(|it| it.cluster == id)
-                .ok_or_else(|| Error::UnknownCluster { location, cluster: id.to_string(), known }),
-        }
+        Err(match cluster {
+            None => Error::SeveralClusters { location, known },
+            Some(id) => Error::UnknownCluster { location, cluster: id.to_string(), known },
+        })
+    }
+
+    /// Includes the size, because the newest backup in a location may be that of an empty cluster.
+    async fn describe_newest(&self) -> Result<String> {
+        let newest = match self.choose(Some(TimestampMs::new(i64::MAX))).await {
+            Err(Error::WrongKey { .. }) => return Ok("the key does not match".to_owned()),
+            result => result?,
+        };
+        let time = time_text(newest);
+        let Ok(manifest) = self.manifest(newest).await else {
+            return Ok(format!("last backup {time}, which cannot be read"));
+        };
+        let Summary { topics, bytes, .. } = Summary::from(&manifest);
+        Ok(format!("last backup {time}, with {topics} topic(s) and {bytes} bytes"))
     }
 
     /// The error for a location without backups. It names a folder of the location that has some.

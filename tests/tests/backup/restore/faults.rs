@@ -60,6 +60,7 @@ async fn a_damaged_incomplete_or_foreign_backup_is_named_and_nothing_of_it_is_se
     }
     create(&operator, &location).await?;
     expect(&operator, restore, 2, "--cluster").await?;
+    expect(&operator, restore, 2, " topic(s) and ").await?;
     let restored = target.client().await?;
     ensure!(restored.admin().describe_topic("fees").await.is_err_and(|it| it.is_not_found()));
 

@@ -7,6 +7,7 @@ use quipu_backup::restore::{Plan, PlannedTopic, Request, RestoreError, Scope};
 use quipu_backup::{Error, Loss};
 use quipu_client::Client;
 use quipu_insight::text::{bytes, duration};
+use quipu_types::ErrorCode;
 use quipu_types::dead_letters::GROUP;
 use quipu_worker::DeadLetters;
 use serde_json::{Value, json};
@@ -15,12 +16,14 @@ use super::{Bar, open, parse_at};
 use crate::args::{Format, Global, RestoreArgs};
 use crate::confirm::confirm;
 use crate::connect;
-use crate::exit::{CONFLICT, Failure, INCOMPLETE, NOT_FOUND, USAGE, code_of};
+use crate::exit::{CONFLICT, DENIED, Failure, INCOMPLETE, NOT_FOUND, USAGE, code_of};
 use crate::output::{self, counted};
 use crate::start_point::time;
 
 /// How many end offsets share a row of the final table.
 const PARTITIONS_PER_ROW: usize = 12;
+const DENIAL_ADVICE: &str = "restore as a user such as admin; the job of the Helm chart does so \
+                             with restoring=true, or with backup.admin=true for one topic";
 
 pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     let request = request(&args)?;
@@ -149,6 +152,9 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
 
 fn with_exit_code(error: RestoreError) -> anyhow::Error {
     let code = match error {
+        RestoreError::Failed(Error::Cluster(error)) if error.code() == Some(ErrorCode::Denied) => {
+            return Failure::with_code(DENIED, format!("{error}; {DENIAL_ADVICE}"));
+        }
         RestoreError::Failed(error) => return error.into(),
         RestoreError::UnknownTopic { .. } => NOT_FOUND,
         RestoreError::TopicExists(_)
