@@ -280,10 +280,18 @@ def check_refusals(context: Context) -> None:
 
 def check_release_names(context: Context) -> None:
     """a release needs fullnameOverride if a Service cannot have its name, or if another release's hook has it"""
-    for release in "2026-events", "events.prod", "quipu-try", "quipu-hooks", "quipu-files", "quipu-cluster-id":
+    for release in "2026-events", "events.prod", "quipu-hooks", "quipu-cluster-id":
         ensure("set fullnameOverride" in refused({}, release=release), f"{release} is accepted")
         chart.render({"fullnameOverride": "events"}, release=release)
     chart.render({}, release="events-2026")
+
+
+def check_hooks_spare_foreign_objects(context: Context) -> None:
+    """the temporary StatefulSet and ConfigMap have names that nobody else would choose"""
+    made = chart.render({"topology": {"topics": [{"name": "fees"}]}})
+    for template in "hooks.yaml", "hooks-files.yaml":
+        name = next(yaml.safe_load_all(made[template]))["metadata"]["name"]
+        ensure(re.search("-[0-9a-f]{6}-", name), name)
 
 
 def check_claims_are_kept(context: Context) -> None:

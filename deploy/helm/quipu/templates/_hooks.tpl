@@ -17,6 +17,12 @@ lowerReplication: {{ .Values.scaling.lowerReplication }}
 timeout: {{ int .Values.scaling.timeoutSeconds }}s
 {{- end -}}
 
+{{/* The prefix of temporary objects. It has a hash, because a hook replaces any object with its name. */}}
+{{- define "quipu.temporary" -}}
+{{- $name := include "quipu.fullname" . -}}
+{{ $name }}-{{ sha256sum $name | trunc 6 }}
+{{- end -}}
+
 {{- define "quipu.hasAdmissionPolicy" -}}
 {{- if and .Values.scaling.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}true{{ end -}}
 {{- end -}}

@@ -10,7 +10,7 @@
 {{- $args = append $args "--topology=/etc/quipu-files/topology" }}
 {{- end }}
 {{- if $files }}
-{{- $name := print (include "quipu.fullname" .) "-files" }}
+{{- $name := print (include "quipu.temporary" .) "-files" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
