@@ -437,6 +437,12 @@ def check_console_name(context: Context) -> None:
         ensure(found == expected, f"{config}: {found} instead of {expected}")
 
 
+def check_scaling_warning(context: Context) -> None:
+    """the notes warn against `kubectl scale` if no policy denies it"""
+    notes = chart.render({"scaling": {"admissionPolicy": False}})["NOTES.txt"]
+    ensure("NEVER SCALE DOWN" in notes, notes)
+
+
 def check_racks(context: Context) -> None:
     """a ClusterRole exists only to read racks, the notes warn without racks, and the node has no token"""
     for rack, has_role, warns in (
