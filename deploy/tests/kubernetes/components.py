@@ -201,7 +201,7 @@ def scenario_components(kube: Release) -> None:
             for step in (
                 lambda: ensure_limits(kube),
                 lambda: kill_components(kube),
-                lambda: kube.kubectl("delete", "pod", "quipu-2", *(it["metadata"]["name"] for it in components(kube).values()), "--now"),
+                lambda: kube.delete("pod/quipu-2", *("pod/" + it["metadata"]["name"] for it in components(kube).values()), "--now"),
             ):
                 later = len(filed) + 10
                 until("a new complaint at the webhook", lambda: later in received)

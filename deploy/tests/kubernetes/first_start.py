@@ -36,7 +36,7 @@ def scenario_total_loss(kube: Release) -> None:
     kube.install("--no-hooks")
     kube.settled(3)
     first = recorded_id(kube)
-    kube.kubectl("delete", *(f"{kind}quipu-{it}" for kind in ("pvc/data-", "pod/") for it in (1, 2, 3)), "--now")
+    kube.delete(*(f"{kind}quipu-{it}" for kind in ("pvc/data-", "pod/") for it in (1, 2, 3)), "--now")
     start_anew = ensure_waiting(kube, 3)
     ensure_in("to start anew", kube.upgrade(fails=True))
 
@@ -84,11 +84,11 @@ def scenario_racks(kube: Release) -> None:
         ensure_racks("a", "a", "a")
         with Load(kube, running=2):
             run("kubectl", "label", "nodes", "--all", "--overwrite", f"{zone}=b")
-            kube.kubectl("delete", "pod/quipu-2")
+            kube.delete("pod/quipu-2")
             ensure_racks("a", "b", "a")
 
             kube.kubectl("delete", f"clusterrolebinding/quipu.{kube.namespace}.rack", "rolebinding/quipu-init")
-            kube.kubectl("delete", "pod/quipu-3")
+            kube.delete("pod/quipu-3")
             ensure_racks("a", "b", "a")
             ensure_in("keeps its previous rack", kube.logs("quipu-3", container="init"))
     finally:

@@ -126,7 +126,7 @@ def scenario_bad_setting(kube: Release) -> None:
             error = kube.upgrade(value, fails=True)
             ensure(expected in error, error)
         ensure(kube.containers() == before, "a pod was restarted")
-        kube.kubectl("delete", "pod", "quipu-1")
+        kube.delete("pod/quipu-1")
         kube.settled(3)
 
 
@@ -185,7 +185,7 @@ def scenario_lost_volume(kube: Release) -> None:
     three_after_scaling(kube)
     before = kube.nodes()
     with Load(kube, running=2):
-        kube.kubectl("delete", "pvc/data-quipu-1", "pod/quipu-1", "--now")
+        kube.delete("pvc/data-quipu-1", "pod/quipu-1", "--now")
         ensure_spread(kube, 3)
     ensure(kube.nodes()[1] not in before.values(), f"the nodes were {before} and are {kube.nodes()}")
 
@@ -194,7 +194,7 @@ def scenario_all_pods_deleted(kube: Release) -> None:
     """pods that are deleted together stop one at a time"""
     kube.three()
     with Load(kube, running=2):
-        kube.kubectl("delete", "pods", "--all")
+        kube.delete("pod/quipu-1", "pod/quipu-2", "pod/quipu-3")
         kube.settled(3)
 
 

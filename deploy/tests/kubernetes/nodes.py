@@ -20,7 +20,7 @@ def scenario_all_pods_killed(kube: Release) -> None:
     kube.three()
     before = kube.nodes()
     with Load(kube, running=0):
-        kube.kubectl("delete", "pods", "--all", "--now")
+        kube.delete("pod/quipu-1", "pod/quipu-2", "pod/quipu-3", "--now")
         kube.settled(3)
     ensure(kube.nodes() == before, f"the nodes were {before} and are {kube.nodes()}")
 

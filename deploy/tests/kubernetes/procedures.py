@@ -135,14 +135,14 @@ def scenario_journal_volume(kube: Release) -> None:
     ensure_in("cannot be removed", kube.upgrade("storage.journal.size=", fails=True))
     before = kube.nodes()
     with Load(kube, running=2) as load:
-        kube.kubectl("delete", "pod", "quipu-2", "--now")
+        kube.delete("pod/quipu-2", "--now")
         kube.settled(3)
         ensure(kube.nodes() == before, f"the nodes were {before} and are {kube.nodes()}")
         load.goes_on()
-        kube.kubectl("delete", "pvc/journal-quipu-2", "pod/quipu-2", "--now")
+        kube.delete("pvc/journal-quipu-2", "pod/quipu-2", "--now")
         until("the node to refuse to start", lambda: "its journal/ is empty" in kube.logs("quipu-2"))
         load.goes_on()
-        kube.kubectl("delete", "pvc/data-quipu-2", "pvc/journal-quipu-2", "pod/quipu-2", "--now")
+        kube.delete("pvc/data-quipu-2", "pvc/journal-quipu-2", "pod/quipu-2", "--now")
         ensure_spread(kube, 3)
     ensure(kube.nodes()[2] not in before.values(), f"the nodes were {before} and are {kube.nodes()}")
 
@@ -193,7 +193,7 @@ def scenario_recover(kube: Release) -> None:
     """after the loss of two volumes, `quipu recover` continues from the third, and the empty pods join"""
     kube.three()
     kube.exec(1, "pub", "fees", "1", "--create")
-    kube.kubectl("delete", "pvc/data-quipu-1", "pvc/data-quipu-2", "pod/quipu-1", "pod/quipu-2", "--now")
+    kube.delete("pvc/data-quipu-1", "pvc/data-quipu-2", "pod/quipu-1", "pod/quipu-2", "--now")
     until("pod 3 to lose its majority", lambda: not is_ready(kube.get("pod/quipu-3")))
     maintain(kube, "3")
     kube.kubectl("exec", "deployment/quipu-maintenance", "--", "quipu", "recover", "--dir", "/volumes/3/data", "--yes")
@@ -233,7 +233,7 @@ def scenario_removed_pod(kube: Release) -> None:
         kube.exec(1, "node", "decommission", removed, "--yes")
         until("pod 4 to be idle", lambda: not is_ready(kube.get("pod/quipu-4")))
         if restarts:
-            kube.kubectl("delete", "pod", "quipu-4")
+            kube.delete("pod/quipu-4")
             kube.settled(4)
         kube.upgrade()
         ensure_spread(kube, 4)

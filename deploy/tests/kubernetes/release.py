@@ -79,6 +79,17 @@ class Release:
     def apply(self, *objects: dict) -> None:
         self.kubectl("apply", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
+    def delete(self, *words: str) -> None:
+        """Deletes each `KIND/NAME`, and waits until it is gone or replaced. kubectl's own wait can miss a replacement, and never end."""
+
+        def uids() -> set[str]:
+            found = [api.find(it, self.namespace) for it in words if not it.startswith("-")]
+            return {it["metadata"]["uid"] for it in found if it}
+
+        before = uids()
+        self.kubectl("delete", *words, "--wait=false")
+        until(f"the deletion of {words}", lambda: before.isdisjoint(uids()))
+
     def exec(self, ordinal: int, *words: object, **options) -> str:
         return self.kubectl("exec", f"quipu-{ordinal}", "--", "quipu", *words, **options)
 
@@ -227,11 +238,11 @@ class Release:
         """Stops a pod. Its successor cannot mount the volume until the block ends."""
         volume = self.volume(ordinal)
         hidden = volume.rename(volume.with_suffix(".hidden"))
-        self.kubectl("delete", "pod", f"quipu-{ordinal}", "--now")
+        self.delete(f"pod/quipu-{ordinal}", "--now")
         yield
         hidden.rename(volume)
         # The kubelet would retry the mount only after minutes.
-        self.kubectl("delete", "pod", f"quipu-{ordinal}", "--now", "--ignore-not-found")
+        self.delete(f"pod/quipu-{ordinal}", "--now", "--ignore-not-found")
 
     def save_logs(self, directory: Path) -> None:
         shutil.rmtree(directory, ignore_errors=True)
