@@ -76,8 +76,7 @@ apis! {
         InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, UnsupportedCompressionType,
         OffsetNotAvailable, UnknownTopicId,
     ];
-    // Version 8 is not advertised, because it implies support for tiered storage (KIP-405).
-    ListOffsets = 2, "kafka_list_offsets", versions 1..=7, flexible 6, errors [
+    ListOffsets = 2, "kafka_list_offsets", versions 1..=9, flexible 6, errors [
         UnknownTopicOrPartition, LeaderNotAvailable, NotLeaderOrFollower, ReplicaNotAvailable,
         TopicAuthorizationFailed, UnsupportedVersion, InvalidRequest, KafkaStorageError,
         FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,

@@ -24,7 +24,7 @@ message! {
         partition_index: i32,
         current_leader_epoch: i32 [first 4] = -1,
         /// Milliseconds since the Unix epoch; -1 for the end, -2 for the start, -3 for the largest
-        /// timestamp.
+        /// timestamp, -4 for the first local offset, -5 for the last offset in tiered storage.
         timestamp: i64,
     }
 

@@ -15,11 +15,16 @@ use super::call::{
 
 /// The first version that can request the largest timestamp (KIP-734).
 const WITH_MAX_TIMESTAMP: i16 = 7;
+/// The first versions that can request the offsets of tiered storage (KIP-405, KIP-1005).
+const WITH_EARLIEST_LOCAL: i16 = 8;
+const WITH_LATEST_TIERED: i16 = 9;
 
 // The timestamps that request a position instead of a time.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -60,7 +65,7 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
                     .map_err(|error| call.record_error(&error)),
                 Err(error_code) => Err(error_code),
             };
-            partitions.push(encode_result(partition.partition_index, result));
+            partitions.push(encode_result(partition, result));
         }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
     }
@@ -77,6 +82,9 @@ fn parse_query(
         LATEST => OffsetSpec::Latest,
         EARLIEST => OffsetSpec::Earliest,
         MAX_TIMESTAMP if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
+        EARLIEST_LOCAL if call.version >= WITH_EARLIEST_LOCAL => OffsetSpec::Earliest,
+        // This query only checks the partition and its leader.
+        LATEST_TIERED if call.version >= WITH_LATEST_TIERED => OffsetSpec::Earliest,
         time @ 0.. => OffsetSpec::At(TimestampMs::new(time)),
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),
@@ -85,15 +93,17 @@ fn parse_query(
 }
 
 fn encode_result(
-    partition_index: i32,
+    partition: &ListOffsetsPartition,
     result: Result<FoundOffset, KafkaError>,
 ) -> ListOffsetsPartitionResponse {
     let (found, error_code) = match result {
+        // No record is in tiered storage.
+        Ok(_) if partition.timestamp == LATEST_TIERED => (FoundOffset::default(), KafkaError::None),
         Ok(found) => (found, KafkaError::None),
         Err(error_code) => (FoundOffset::default(), error_code),
     };
     ListOffsetsPartitionResponse {
-        partition_index,
+        partition_index: partition.partition_index,
         error_code,
         timestamp: found.timestamp.map_or(NO_TIMESTAMP, TimestampMs::get),
         offset: found.offset.map_or(NO_OFFSET, wire_offset),
