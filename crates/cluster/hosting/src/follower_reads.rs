@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,6 +87,8 @@ impl Reports {
 pub struct FollowerReads {
     reports: Mutex<Reports>,
     withdrawn_until: Mutex<BTreeMap<ShardId, Deadline>>,
+    /// Whether a reader has needed the reports since they were last requested.
+    has_readers: AtomicBool,
 }
 
 impl FollowerReads {
@@ -105,6 +108,7 @@ impl FollowerReads {
 
     /// Whether the local replica is a follower that may serve readers.
     pub fn may_serve(&self, node: &Node, group: &RaftGroup) -> bool {
+        self.has_readers.store(true, Ordering::Relaxed);
         self.follows_within(node, group, SERVING_LAG_MAX)
     }
 
@@ -165,7 +169,8 @@ impl FollowerReads {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut requests = FuturesUnordered::new();
         loop {
-            for from in reporting_nodes(&node) {
+            let has_readers = self.has_readers.swap(false, Ordering::Relaxed);
+            for from in reporting_nodes(&node, has_readers) {
                 requests.push(self.request_report(&node, from));
             }
 
@@ -190,10 +195,10 @@ impl FollowerReads {
 }
 
 /// The nodes whose reports are needed. They include this node, so that it keeps its readers when it
-/// hands over a leadership.
-fn reporting_nodes(node: &Node) -> Vec<NodeId> {
+/// hands over a leadership. Without racks, only a tool that compares replicas reads from followers.
+fn reporting_nodes(node: &Node, has_readers: bool) -> Vec<NodeId> {
     let image = node.image();
-    if image.nodes.values().all(|record| record.rack.is_empty()) {
+    if !has_readers && image.nodes.values().all(|record| record.rack.is_empty()) {
         return Vec::new();
     }
     image.nodes.keys().copied().filter(|id| node.consensus.is_alive(*id)).collect()

@@ -1,9 +1,10 @@
 //! The table of APIs: keys, versions, and the error codes that each API may return.
 //!
 //! The lowest versions are those of Kafka 4.0, or the older ones that sarama 1.38 sends by default
-//! without checking ApiVersions. The highest are at most those of Kafka 3.9, or of 4.0 for the two
-//! APIs of KIP-848. Some clients infer the broker's release from them. A version is a promise of
-//! behaviour as well as a layout, so raise a maximum only together with a test of that behaviour.
+//! without checking ApiVersions. The highest are at most those of Kafka 3.9, unless KIP-848 or
+//! one of Kafka's tools needs a later one. Some clients infer the broker's release from them. A
+//! version is a promise of behaviour as well as a layout, so raise a maximum only together with a
+//! test of that behaviour.
 
 use std::ops::RangeInclusive;
 
@@ -70,7 +71,9 @@ apis! {
         OutOfOrderSequenceNumber, DuplicateSequenceNumber, InvalidProducerEpoch, KafkaStorageError,
         UnknownProducerId, UnsupportedCompressionType, InvalidRecord, PolicyViolation,
     ];
-    Fetch = 1, "kafka_fetch", versions 4..=17, flexible 12, errors [
+    // `kafka-replica-verification.sh` sends version 18 without checking ApiVersions, and reports no
+    // lag if its requests fail. That version only adds a tagged field for Kafka's controllers.
+    Fetch = 1, "kafka_fetch", versions 4..=18, flexible 12, errors [
         OffsetOutOfRange, CorruptMessage, UnknownTopicOrPartition, NotLeaderOrFollower,
         ReplicaNotAvailable, TopicAuthorizationFailed, KafkaStorageError, FetchSessionIdNotFound,
         InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, UnsupportedCompressionType,

@@ -35,6 +35,7 @@ async fn every_node_accepts_changes_and_only_leaders_and_coordinators_serve() ->
     the_next_node_knows_a_change_immediately(&ports).await?;
     until("each node to report its own partitions", WAIT, async || log_dirs(&ports).await).await?;
     until("E16 from the other nodes", WAIT, async || heartbeats(&ports).await).await?;
+    until("each replica to serve a verifier", WAIT, async || verifications(&ports).await).await?;
     let leader = until("E6 from the followers", WAIT, async || deletions(&ports).await).await?;
 
     // A consumer discards its position after E1, so a leader without a quorum must not return it.
@@ -47,6 +48,20 @@ async fn every_node_accepts_changes_and_only_leaders_and_coordinators_serve() ->
     })
     .await?;
     ensure!(fetched.error_code == KafkaError::NotLeaderOrFollower, "{fetched:?}");
+    Ok(())
+}
+
+/// Fetches from each node as `kafka-replica-verification.sh` does.
+async fn verifications(ports: &[SocketAddr]) -> Result<()> {
+    for port in ports {
+        let mut kafka = KafkaConnection::connect(*port).await?;
+        let topic = kafka.call(12, metadata_request([TOPIC])).await?.topics.remove(0);
+        let mut request = fetch_request(TOPIC, 0);
+        request.topics[0].topic_id = topic.topic_id;
+        request.replica_state.replica_id = -2;
+        let fetched = kafka.call(18, request).await?.responses.remove(0).partitions.remove(0);
+        ensure!(fetched.error_code == KafkaError::None, "{fetched:?}");
+    }
     Ok(())
 }
 

@@ -22,6 +22,13 @@ message! {
         topics: Vec<FetchTopic>,
         forgotten_topics_data: Vec<ForgottenTopic> [first 7],
         rack_id: String [first 11],
+        replica_state: ReplicaState [first 15, tag 1],
+    }
+
+    /// The sender of a request, in the versions that lack `replica_id`.
+    ReplicaState {
+        replica_id: i32 = -1,
+        replica_epoch: i64 = -1,
     }
 
     /// The partitions to read of one topic.

@@ -69,7 +69,6 @@ pub(super) async fn handle(
         0
     };
     let markers = client.marker_handling(call.version);
-    let rack = if client.may_read_followers { request.rack_id.as_str() } else { "" };
     let command = FetchCommand {
         positions: positions(&request.topics, &ids),
         bytes_min: byte_count(request.min_bytes),
@@ -82,7 +81,7 @@ pub(super) async fn handle(
         // kafka-go advances past removed records only if the response arrives before its wait ends.
         waits_for_records: markers == MarkerHandling::Skips,
         isolation: isolation(request.isolation_level),
-        rack_nodes: racks::nodes(call, rack),
+        rack_nodes: racks::nodes(call, &request, client.may_read_followers),
     };
     let offsets = command.positions.iter().map(|position| position.offset).collect();
     let Fetched { partitions, permit } = call.caller.fetch(command).await;

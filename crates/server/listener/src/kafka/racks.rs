@@ -1,10 +1,13 @@
 //! Which clients may fetch from a follower in their rack (KIP-392), and from which nodes.
 
-use quipu_kafka_wire::api::ApiVersionsRequest;
+use quipu_kafka_wire::api::{ApiVersionsRequest, FetchRequest};
 use quipu_types::NodeId;
 
 use super::call::Call;
 use super::metadata::{JAVA, is_librdkafka};
+
+/// The replica id with which `kafka-replica-verification.sh` reads from each replica.
+const DEBUGGING_REPLICA: i32 = -2;
 
 /// Whether a client is known to return to the leader when a follower rejects its fetch. Other
 /// clients may retry at that follower for minutes.
@@ -25,9 +28,21 @@ fn major_and_minor(version: &str) -> Option<(u32, u32)> {
     Some((major, minor))
 }
 
-/// The nodes of a rack that have an address on the client's listener.
-pub(super) fn nodes(call: &Call<'_>, rack: &str) -> Vec<NodeId> {
-    let mut nodes = call.caller.broker().nodes_in_rack(rack);
+/// The nodes that may serve a request as followers. For a consumer, these are the nodes of its rack
+/// that have an address on its listener.
+pub(super) fn nodes(
+    call: &Call<'_>,
+    request: &FetchRequest,
+    may_read_followers: bool,
+) -> Vec<NodeId> {
+    if [request.replica_id, request.replica_state.replica_id].contains(&DEBUGGING_REPLICA) {
+        return vec![call.caller.node()];
+    }
+    if !may_read_followers {
+        return Vec::new();
+    }
+
+    let mut nodes = call.caller.broker().nodes_in_rack(&request.rack_id);
     nodes.retain(|node| call.address_of(*node).is_some());
     nodes
 }
