@@ -51,6 +51,7 @@ mod produce;
 mod sasl;
 mod sync_group;
 mod transactions;
+mod unregister_broker;
 
 pub use alter_configs::*;
 pub use api_versions::*;
@@ -89,3 +90,4 @@ pub use produce::*;
 pub use sasl::*;
 pub use sync_group::*;
 pub use transactions::*;
+pub use unregister_broker::*;

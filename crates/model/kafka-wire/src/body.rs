@@ -185,6 +185,7 @@ bodies! {
     ElectLeaders(ElectLeadersRequest, ElectLeadersResponse),
     ListPartitionReassignments(ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse),
     DescribeCluster(DescribeClusterRequest, DescribeClusterResponse),
+    UnregisterBroker(UnregisterBrokerRequest, UnregisterBrokerResponse),
     AddPartitionsToTxn(AddPartitionsToTxnRequest, AddPartitionsToTxnResponse),
     AddOffsetsToTxn(AddOffsetsToTxnRequest, AddOffsetsToTxnResponse),
     EndTxn(EndTxnRequest, EndTxnResponse),

@@ -94,6 +94,8 @@ error_codes! {
     UnreleasedInstanceId = 111,
     UnsupportedAssignor = 112,
     StaleMemberEpoch = 113,
+    MismatchedEndpointType = 114,
+    UnsupportedEndpointType = 115,
     InvalidRegularExpression = 128,
 }
 

@@ -225,12 +225,17 @@ apis! {
         GroupSubscribedToTopic,
     ];
     // The Java client needs this API to ask for the permitted operations, and kafka-ui fails
-    // without it. Version 1 is not advertised, because it implies the addresses of controllers
-    // (KIP-919).
-    DescribeCluster = 60, "kafka_describe_cluster", versions 0..=0, flexible 0, errors [];
+    // without it.
+    DescribeCluster = 60, "kafka_describe_cluster", versions 0..=2, flexible 0, errors [
+        MismatchedEndpointType, UnsupportedEndpointType,
+    ];
     DescribeProducers = 61, "kafka_describe_producers", versions 0..=0, flexible 0, errors [
         UnknownTopicOrPartition, NotLeaderOrFollower, InvalidTopicException,
         TopicAuthorizationFailed,
+    ];
+    // Every request is rejected. Without the API, `kafka-cluster.sh unregister` exits with 0.
+    UnregisterBroker = 64, "kafka_unregister_broker", versions 0..=0, flexible 0, errors [
+        RequestTimedOut, ClusterAuthorizationFailed, InvalidRequest,
     ];
     DescribeTransactions = 65, "kafka_describe_transactions", versions 0..=0, flexible 0, errors [
         NotCoordinator, InvalidRequest, TransactionalIdAuthorizationFailed, TransactionalIdNotFound,

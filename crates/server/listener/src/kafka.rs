@@ -15,6 +15,7 @@ mod api_versions;
 mod call;
 mod client_profile;
 mod closed;
+mod cluster;
 mod config_map;
 mod connection;
 mod create_partitions;

@@ -194,6 +194,9 @@ async fn a_node_stands_in_for_an_absent_one_only_for_javas_admin_client() -> Res
         ensure!(brokers(kafka).await? == [(1, one), (2, two)]);
     }
     ensure!(admin.call(0, DescribeClusterRequest::default()).await?.brokers.len() == 2);
+    let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
+    let all = admin.call(2, request).await?.brokers;
+    ensure!(all.iter().map(|it| it.is_fenced).eq([false, false, true]), "{all:?}");
 
     nodes.cluster.node(3).start()?;
     admin.closed().await?;

@@ -140,6 +140,7 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
             )
         }
         ApiKey::DescribeLogDirs => denied(DescribeLogDirsRequest { topics: None }.into(), CLUSTER),
+        ApiKey::UnregisterBroker => denied(UnregisterBrokerRequest::default().into(), CLUSTER),
         ApiKey::DescribeAcls => denied(DescribeAclsRequest::default().into(), CLUSTER),
         ApiKey::ElectLeaders => denied(ElectLeadersRequest::default().into(), CLUSTER),
         ApiKey::ListPartitionReassignments => {

@@ -7,6 +7,9 @@ message! {
     /// Requests the nodes.
     DescribeClusterRequest {
         include_cluster_authorized_operations: bool,
+        /// 1: brokers; 2: controllers (KIP-919).
+        endpoint_type: i8 [first 1] = 1,
+        include_fenced_brokers: bool [first 2],
     }
 
     /// The cluster and its nodes.
@@ -14,6 +17,7 @@ message! {
         throttle_time_ms: i32,
         error_code: KafkaError,
         error_message: Option<String> [null 0],
+        endpoint_type: i8 [first 1] = 1,
         cluster_id: String,
         controller_id: i32 = -1,
         brokers: Vec<DescribeClusterBroker>,
@@ -27,5 +31,6 @@ message! {
         host: String,
         port: i32,
         rack: Option<String> [null 0],
+        is_fenced: bool [first 2],
     }
 }

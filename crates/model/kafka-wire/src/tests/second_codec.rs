@@ -176,6 +176,7 @@ fn every_version_of_every_api_agrees_with_the_second_codec() {
         ElectLeaders: ElectLeadersRequest,
         ListPartitionReassignments: ListPartitionReassignmentsRequest,
         DescribeCluster: DescribeClusterRequest,
+        UnregisterBroker: UnregisterBrokerRequest,
         AddPartitionsToTxn: AddPartitionsToTxnRequest,
         AddOffsetsToTxn: AddOffsetsToTxnRequest,
         EndTxn: EndTxnRequest,

@@ -23,9 +23,9 @@ use super::log::ClientLog;
 use super::login::Login;
 use super::produce::{Rejections, Submitted};
 use super::{
-    acls, alter_configs, api_versions, create_partitions, delete_records, describe_configs, epochs,
-    fetch, groups, init_producer, list_offsets, log_dirs, metadata, placement, produce, quotas,
-    topics, transactions,
+    acls, alter_configs, api_versions, cluster, create_partitions, delete_records,
+    describe_configs, epochs, fetch, groups, init_producer, list_offsets, log_dirs, metadata,
+    placement, produce, quotas, topics, transactions,
 };
 use crate::spans::CompletedRequest;
 
@@ -235,7 +235,8 @@ impl<'a> Session<'a> {
                 self.closing = closing;
                 response.into()
             }
-            Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
+            Request::DescribeCluster(request) => cluster::describe(call, request).await.into(),
+            Request::UnregisterBroker(request) => cluster::unregister(call, request).await.into(),
             Request::ApiVersions(request) => {
                 self.identify_client(call, &request);
                 api_versions::response().into()
@@ -344,6 +345,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         | Request::ListTransactions(_)
         | Request::DescribeLogDirs(_)
         | Request::DescribeCluster(_)
+        | Request::UnregisterBroker(_)
         | Request::JoinGroup(_)
         | Request::SyncGroup(_)
         | Request::Heartbeat(_)

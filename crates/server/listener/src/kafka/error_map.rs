@@ -187,6 +187,7 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         | A::DescribeConfigs
         | A::DescribeAcls
         | A::ElectLeaders
+        | A::UnregisterBroker
         | A::ListPartitionReassignments
         | A::AlterConfigs
         | A::IncrementalAlterConfigs => &[K::RequestTimedOut],

@@ -11,9 +11,8 @@ use quipu_broker::cluster::{
 use quipu_broker::topics::{CreateTopic, LookupError, YieldBudget};
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
-    ApiVersionsRequest, DescribeClusterBroker, DescribeClusterResponse, MetadataRequest,
-    MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic,
+    ApiVersionsRequest, MetadataRequest, MetadataRequestTopic, MetadataResponse,
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use quipu_types::{ErrorCode, NodeId, TopicId};
 
@@ -37,7 +36,7 @@ pub(super) struct Workarounds {
 
 /// Which nodes a response lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum NodeSelection {
+pub(super) enum NodeSelection {
     Live,
     All,
 }
@@ -121,7 +120,7 @@ async fn look_up(call: &Call<'_>, filter: &TopicFilter) -> Result<ClusterMetadat
 ///
 /// A node that is down is omitted, as in Kafka, because tools send some requests to every listed
 /// node. Clients forget an omitted node, so an isolated node lists all of them.
-fn list_brokers(
+pub(super) fn list_brokers(
     call: &Call<'_>,
     metadata: &ClusterMetadata,
     selection: NodeSelection,
@@ -137,7 +136,7 @@ fn list_brokers(
 
 /// The node to which clients send administrative requests. Every node accepts them, so this node
 /// takes the place of a controller that is not among `brokers`.
-fn controller_id(
+pub(super) fn controller_id(
     call: &Call<'_>,
     metadata: &ClusterMetadata,
     brokers: &[MetadataResponseBroker],
@@ -175,30 +174,6 @@ fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
             let port = i32::from(own_address.port);
             brokers.push(MetadataResponseBroker { node_id, host, port, rack: None });
         }
-    }
-}
-
-/// Handles DescribeCluster, which returns the same nodes as a Metadata request without topics.
-pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
-    let filter = TopicFilter::default();
-    let metadata = match call.caller.cluster_metadata(&filter, call.default_deadline()).await {
-        Ok(metadata) => metadata,
-        Err(error) => {
-            let error_code = call.record_error(&error);
-            return DescribeClusterResponse { error_code, ..Default::default() };
-        }
-    };
-    let brokers = list_brokers(call, &metadata, NodeSelection::Live);
-    let controller_id = controller_id(call, &metadata, &brokers);
-    let brokers =
-        brokers.into_iter().map(|MetadataResponseBroker { node_id, host, port, rack }| {
-            DescribeClusterBroker { broker_id: node_id, host, port, rack }
-        });
-    DescribeClusterResponse {
-        cluster_id: metadata.cluster.to_string(),
-        controller_id,
-        brokers: brokers.collect(),
-        ..Default::default()
     }
 }
 

@@ -57,6 +57,7 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::DescribeCluster
         | A::DescribeAcls
         | A::ElectLeaders
+        | A::UnregisterBroker
         | A::ListPartitionReassignments
         | A::ListGroups
         | A::DescribeGroups
@@ -111,7 +112,7 @@ pub(super) fn with_throttle_time(caller: &Caller, api: ApiKey, mut response: Res
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
             OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions
-            DescribeProducers DescribeAcls ElectLeaders ListPartitionReassignments
+            DescribeProducers DescribeAcls ElectLeaders ListPartitionReassignments UnregisterBroker
             DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete DescribeTransactions
         }
     }
