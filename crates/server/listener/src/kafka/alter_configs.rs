@@ -14,7 +14,7 @@ use quipu_types::ErrorCode;
 
 use super::call::{Call, Failure, duplicates, run_concurrently};
 use super::config_map::{self, Change, Operation, TOPIC_SETTINGS, TopicChanges, TopicFacts};
-use super::describe_configs::{NODE, TOPIC};
+use super::describe_configs::{NODE, TOPIC, reject_resource_type};
 use super::topics::{LISTED_TWICE, check_deadline};
 
 /// What applies to all resources of a request.
@@ -112,10 +112,7 @@ async fn look_up(
                                defaults of topics";
                 Err(call.reject(ErrorCode::Malformed, message))
             }
-            other => {
-                let message = format!("resource type {other} is not supported: use a topic");
-                Err(call.reject(ErrorCode::Malformed, message))
-            }
+            other => Err(reject_resource_type(call, other)),
         });
     }
     topics

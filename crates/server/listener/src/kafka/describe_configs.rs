@@ -15,6 +15,9 @@ use super::config_map::{self, Entry, NodeFacts, Source, TopicFacts};
 /// Kafka's resource types.
 pub(super) const TOPIC: i8 = 2;
 pub(super) const NODE: i8 = 4;
+const NODE_LOGGER: i8 = 8;
+const CLIENT_METRICS: i8 = 16;
+const GROUP: i8 = 32;
 
 /// Handles a request. A resource that is listed more than once is described once.
 pub(super) async fn handle(
@@ -50,16 +53,24 @@ pub(super) async fn handle(
                 Err(error) => Err(call.record_failure(&error)),
             },
             NODE => node_entries(call, &resource.resource_name).await,
-            other => {
-                let message =
-                    format!("resource type {other} is not supported: use a topic or a broker");
-                Err(call.reject(ErrorCode::Malformed, message))
-            }
+            other => Err(reject_resource_type(call, other)),
         };
         yield_budget.consume(entries.as_ref().map_or(1, Vec::len)).await;
         results.push(encode_result(resource, entries, request.include_synonyms));
     }
     DescribeConfigsResponse { results, ..Default::default() }
+}
+
+/// The failure for a resource that is neither a topic nor a node.
+pub(super) fn reject_resource_type(call: &Call<'_>, resource_type: i8) -> Failure {
+    let advice = match resource_type {
+        NODE_LOGGER => "use `quipu node log-level` for the loggers of a node",
+        CLIENT_METRICS => "Quipu collects no metrics from clients, so use `quipu top`",
+        GROUP => "groups have no settings, so use `quipu group describe` for their state",
+        _ => "use a topic",
+    };
+    let message = format!("resource type {resource_type} is not supported: {advice}");
+    call.reject(ErrorCode::Malformed, message)
 }
 
 async fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
