@@ -1,5 +1,7 @@
 //! Generates `docs/reference/kafka.md` from the tables that the port itself uses.
 
+mod tools;
+
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -54,8 +56,17 @@ changed. Another value is rejected with error 26.
 /// The reference page of the Kafka port, as Markdown.
 #[must_use]
 pub fn reference() -> String {
-    [INTRODUCTION, &apis(), &topic_settings(), &node_settings(), &limits(), DIFFERENCES, &errors()]
-        .join("\n")
+    [
+        INTRODUCTION,
+        &apis(),
+        &topic_settings(),
+        &node_settings(),
+        &limits(),
+        DIFFERENCES,
+        tools::TOOLS,
+        &errors(),
+    ]
+    .join("\n")
 }
 
 fn apis() -> String {
