@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quipu_fuzz::{TARGETS, Target, Verdict, caught, corpus_dir, find, load};
 
 /// Maximum number of inputs in a corpus. `kafka_request` has two for each API.
-const INPUTS_MAX: usize = 80;
+const INPUTS_MAX: usize = 90;
 /// Maximum size of an input.
 const BYTES_MAX: usize = 4 << 10;
 /// Maximum total size of all corpora.

@@ -131,6 +131,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
             topics: Some(vec![<_>::default()]),
         },
         "describe-cluster": DescribeClusterRequest::default(),
+        "unregister-broker": UnregisterBrokerRequest { broker_id: 1 },
         "describe-configs": describe_configs(),
         "describe-log-dirs": DescribeLogDirsRequest {
             topics: Some(vec![DescribableLogDirTopic { topic: topic(), partitions: vec![0, 1] }]),
