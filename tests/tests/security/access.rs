@@ -13,6 +13,7 @@ mod races;
 mod restarts;
 mod rules;
 mod schemas;
+mod scram;
 pub(crate) mod streams;
 mod summary;
 mod tickets;

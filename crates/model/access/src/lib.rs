@@ -3,7 +3,7 @@
 //!
 //! - Must not know: clocks, sockets, TLS, how the [`Directory`] is replicated.
 //! - Invariants: the same input gives the same verdict; a deny rule wins over every allow rule;
-//!   without a rule the verdict is "denied"; only the hash of a token's secret is stored.
+//!   without a rule the verdict is "denied"; nothing that is stored of a token suffices to log in.
 //! - Source: `docs/adr/2026-12-26-tls-and-access-control.md`.
 //! - Start reading at [`Grants::judge`].
 
@@ -20,6 +20,7 @@ mod principal;
 mod quota;
 mod role;
 mod rule;
+mod scram;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -38,4 +39,5 @@ pub use principal::Principal;
 pub use quota::{Bucket, Limit, Quota, QuotaTarget, Quotas};
 pub use role::{BUILT_IN_ROLES, Role};
 pub use rule::Rule;
+pub use scram::{ScramChallenge, ScramHash, ScramKeys, ScramProof};
 pub use token::{Creator, Digest, Parent, Token, TokenId, TokenRecord};

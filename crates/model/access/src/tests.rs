@@ -40,6 +40,7 @@ fn token(number: u8, name: &str) -> (TokenId, Change) {
         is_revoked: false,
         parent: None,
         creator: None,
+        scram: None,
     };
     (id, Change::AddToken(id, record))
 }

@@ -11,7 +11,7 @@ use quipu_types::{Secret, hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::{Claims, InvalidAccess, Principal, Rule};
+use crate::{Claims, InvalidAccess, Principal, Rule, ScramKeys};
 
 const PREFIX: &str = "qt_";
 const ID_BYTES: usize = 8;
@@ -22,7 +22,7 @@ const SECRET_BYTES: usize = 32;
 #[serde(try_from = "String", into = "String")]
 pub struct TokenId(u64);
 
-/// The SHA-256 hash of a token, in hexadecimal. Comparing hashes takes a time that reveals nothing
+/// A SHA-256 hash of a token, in hexadecimal. Comparing hashes takes a time that reveals nothing
 /// useful about a token.
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -58,6 +58,9 @@ pub struct TokenRecord {
     /// For an API token, the caller that created it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub creator: Option<Creator>,
+    /// For an API token, the keys that check a login with SCRAM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scram: Option<Arc<ScramKeys>>,
 }
 
 /// The caller that created an API token. Names of fields are persisted; never reuse one.
@@ -141,10 +144,11 @@ impl Token {
 }
 
 impl Digest {
-    /// Hashes a token.
+    /// Hashes a token after a prefix. The hash of the token alone would work as its password in
+    /// SCRAM-SHA-256, because HMAC replaces a key of more than 64 bytes by that hash.
     #[must_use]
     pub fn of(text: &str) -> Self {
-        Self(hex(&Sha256::digest(text)))
+        Self(hex(&Sha256::new_with_prefix("quipu digest ").chain_update(text).finalize()))
     }
 
     /// Hashes this hash with a secret, so that the result can be stored even if the original text

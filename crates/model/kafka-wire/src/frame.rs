@@ -83,10 +83,12 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame of length 0.
-    pub fn empty() -> Self {
+    /// The frame of a SASL message after version 0 of SaslHandshake.
+    pub fn without_header(message: Bytes) -> Self {
+        let length = i32::try_from(message.len()).expect("a SASL message is short");
         let mut frame = Self::default();
-        frame.push(Bytes::from_static(&[0; LENGTH_BYTES]));
+        frame.push(Bytes::copy_from_slice(&length.to_be_bytes()));
+        frame.push(message);
         frame
     }
 

@@ -1,6 +1,7 @@
 //! Authentication: turns the credentials of a request into a [`Caller`].
 
 mod jwt;
+mod scram;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -212,7 +213,7 @@ impl Gate {
     /// `UNAUTHENTICATED` or `CREDENTIAL_EXPIRED`. The reason is counted and logged, but not returned.
     /// `AUDIT_FULL` if the login cannot be recorded and `audit.when-full` is `refuse`.
     pub async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, AccessError> {
-        let Presented { token, user, certificate, address, claimed_address, .. } = presented;
+        let Presented { token, certificate, address, claimed_address, .. } = presented;
         let (mechanism, login) = match (self.state.config.enforcement, token, certificate) {
             (Enforcement::Off, ..) | (Enforcement::Accept, None, None) => {
                 return self.anonymous(address).record_login(claimed_address);
@@ -228,7 +229,17 @@ impl Gate {
                 ("none", Err(Failure::unauthenticated(Reason::Missing, why)))
             }
         };
+        self.finish_login(login, mechanism, presented)
+    }
 
+    /// Makes the checks that all credentials share, and records the outcome.
+    fn finish_login(
+        &self,
+        login: Result<Login, Failure>,
+        mechanism: &'static str,
+        presented: Presented<'_>,
+    ) -> Result<Caller, AccessError> {
+        let Presented { user, address, claimed_address, .. } = presented;
         let login = match login.and_then(|login| check_user(login, user)) {
             Ok(login) => login,
             Err(failure) => return Err(self.record_failure(failure, mechanism, None, presented)),
@@ -272,15 +283,21 @@ impl Gate {
             .is_ok()
     }
 
+    /// Whether a login with a token must be rejected, because others could read the connection.
+    fn lacks_tls(&self, presented: Presented<'_>) -> bool {
+        let is_local = presented.address.is_some_and(|address| address.is_loopback());
+        !presented.is_encrypted && !is_local && !self.state.config.is_insecure
+    }
+
     async fn token_login(
         &self,
         text: Result<&str, &'static str>,
-        Presented { is_encrypted, address, is_login_call, .. }: Presented<'_>,
+        presented: Presented<'_>,
     ) -> Result<Login, Failure> {
+        let Presented { address, is_login_call, .. } = presented;
         let config = &self.state.config;
         let text = text.map_err(|why| Failure::unauthenticated(Reason::Malformed, why))?;
-        let is_local = address.is_some_and(|address| address.is_loopback());
-        if !is_encrypted && !is_local && !config.is_insecure {
+        if self.lacks_tls(presented) {
             let why = "a token was sent without TLS: revoke it";
             return Err(Failure::unauthenticated(Reason::PlainText, why));
         }

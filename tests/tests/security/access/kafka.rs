@@ -50,7 +50,8 @@ async fn choose(site: &Site, version: i16, mechanism: &str) -> Result<(KafkaConn
     kafka.call(4, ApiVersionsRequest::default()).await?;
     let response =
         kafka.call(version, SaslHandshakeRequest { mechanism: mechanism.into() }).await?;
-    ensure!(response.mechanisms == ["PLAIN", "OAUTHBEARER"], "{response:?}");
+    let mechanisms = ["PLAIN", "OAUTHBEARER", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+    ensure!(response.mechanisms == mechanisms, "{response:?}");
     Ok((kafka, response.error_code.code()))
 }
 
@@ -232,7 +233,7 @@ async fn a_wrong_login_is_rejected_with_one_text(site: &Site) -> Result<()> {
     ensure!(texts.iter().all(|text| *text == texts[0]), "{texts:?}");
     ensure!(!site.secured.cluster.nodes()[0].log().contains(&token), "the token is in the log");
 
-    let (kafka, code) = choose(site, 1, "SCRAM-SHA-512").await?;
+    let (kafka, code) = choose(site, 1, "GSSAPI").await?;
     ensure!(code == 33, "{code}");
     kafka.is_refused().await?;
     // SaslAuthenticate needs a handshake, and cannot change the user of a connection.

@@ -317,6 +317,7 @@ fn token(number: u8, parent: Option<Parent>) -> (TokenId, Change) {
         is_revoked: false,
         parent,
         creator: None,
+        scram: None,
     };
     (id, Change::AddToken(id, record))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quipu_access::Action::Govern;
 use quipu_access::{
     AccessError, BUILT_IN_ROLES, Change, Claims, Creator, Directory, Holders, InvalidAccess,
-    Issuer, Permission, Principal, QuotaTarget, Rule, Token, TokenId, TokenRecord,
+    Issuer, Permission, Principal, QuotaTarget, Rule, ScramKeys, Token, TokenId, TokenRecord,
 };
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_runtime::{Deadline, run_blocking};
@@ -210,7 +210,11 @@ impl Caller {
             changes.push(Change::SetUser(user.clone(), [].into()));
         }
 
+        // The limit is checked first, because the keys are costly.
+        self.admit_token_change()?;
         let (Token { id, digest }, secret) = generate_token();
+        let scram = derive_scram_keys(user.clone(), secret.clone()).await?;
+
         let creator_token =
             if let Credential::Token(id) = self.credential() { Some(id) } else { None };
         let record = TokenRecord {
@@ -225,10 +229,11 @@ impl Caller {
                 principal: self.principal().to_string(),
                 token: creator_token,
             }),
+            scram: Some(Arc::new(scram)),
         };
 
         changes.push(Change::AddToken(id, record.clone()));
-        self.change_tokens("CreateToken", changes, deadline).await?;
+        self.apply_token_changes("CreateToken", changes, deadline).await?;
         Ok(IssuedToken { id, record: Arc::new(record), secret })
     }
 
@@ -367,10 +372,25 @@ impl Caller {
         changes: Vec<Change>,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
+        self.admit_token_change()?;
+        self.apply_token_changes(operation, changes, deadline).await
+    }
+
+    /// Counts a change toward the limit of a caller without `govern`.
+    fn admit_token_change(&self) -> Result<(), AccessError> {
         if !self.rights()?.allows(Govern, CLUSTER) {
             let accounts = &self.broker().inner.accounts;
             accounts.admit_token_change(self.principal(), self.clock().monotonic())?;
         }
+        Ok(())
+    }
+
+    async fn apply_token_changes(
+        &self,
+        operation: &'static str,
+        changes: Vec<Change>,
+        deadline: Deadline,
+    ) -> Result<(), AccessChangeError> {
         let call =
             AdminCall::new(operation, Govern, CLUSTER).detail(changes_text(&changes)).authorized();
         self.audited(call, self.propose_access(changes, deadline)).await
@@ -396,6 +416,12 @@ pub(super) fn generate_token() -> (Token, Secret) {
     let mut random = [0; Token::RANDOM_BYTES];
     getrandom::fill(&mut random).expect("the operating system provides random bytes");
     Token::generate(&random)
+}
+
+async fn derive_scram_keys(user: Principal, token: Secret) -> Result<ScramKeys, AccessError> {
+    let deriving = run_blocking(move || ScramKeys::derive(&user, &token));
+    // The job is lost if the node stops, and the client then retries at another node.
+    deriving.await.map_err(|_| AccessError::Unconfirmed)
 }
 
 /// Rejects the deletion of something that does not exist. The metadata group accepts such a

@@ -55,6 +55,7 @@ impl Caller {
             is_revoked: false,
             parent,
             creator: None,
+            scram: None,
         };
 
         self.change_tokens("Login", vec![Change::AddToken(id, record.clone())], deadline).await?;

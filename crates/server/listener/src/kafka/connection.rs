@@ -210,13 +210,14 @@ impl<'a> Reader<'a, '_, '_> {
         Ok(QueuedReply { reply, _slots: slots, _memory: memory })
     }
 
-    /// Handles the raw SASL message that follows version 0 of SaslHandshake. The response to a
-    /// successful login is an empty frame. A failure has no response, and closes the connection.
+    /// Handles a raw SASL message that follows version 0 of SaslHandshake. A failure has no
+    /// response, and closes the connection.
     async fn log_in_without_header(&mut self) -> Result<QueuedReply<'a>, Closed> {
         let message = frame::sasl_message(&mut self.socket).await?;
-        self.session.login.log_in_with_sasl(&message).await.map_err(|_| Closed::LoginFailed)?;
+        let response =
+            self.session.login.exchange(&message).await.map_err(|_| Closed::LoginFailed)?;
         self.lift_limits()?;
-        let reply = Reply::without_permit(quipu_kafka_wire::Frame::empty());
+        let reply = Reply::without_permit(quipu_kafka_wire::Frame::without_header(response));
         Ok(QueuedReply { reply, _slots: self.acquire_slots(IN_FLIGHT_MAX).await, _memory: None })
     }
 

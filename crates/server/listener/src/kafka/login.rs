@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_access::AccessError;
+use bytes::Bytes;
+use quipu_access::{AccessError, ScramChallenge, ScramHash};
 use quipu_broker::caller::Credential;
 use quipu_broker::{Caller, Gate, Presented};
 use quipu_kafka_wire::api::{SaslAuthenticateResponse, SaslHandshakeResponse};
@@ -25,7 +26,7 @@ enum Step {
     New,
     /// The client has chosen the mechanism, and must send SaslAuthenticate.
     Chosen(Mechanism),
-    /// The client has chosen the mechanism with version 0 of SaslHandshake. Its next frame is the
+    /// The client has chosen the mechanism with version 0 of SaslHandshake. Its next frame is a
     /// raw SASL message, without a request header.
     ChosenWithoutHeader(Mechanism),
     /// The client has logged in with this SASL mechanism. `None` means that it used no SASL, but
@@ -41,6 +42,8 @@ pub(super) struct Login<'a> {
     address: IpAddr,
     tls: Option<Arc<Session>>,
     step: Step,
+    /// The SCRAM challenge to which the client has yet to respond.
+    challenge: Option<Box<ScramChallenge>>,
     /// Anonymous until the client has logged in.
     caller: Caller,
 }
@@ -48,7 +51,8 @@ pub(super) struct Login<'a> {
 impl<'a> Login<'a> {
     pub(super) fn new(gate: &'a Gate, address: IpAddr, tls: Option<Arc<Session>>) -> Self {
         let address = address.to_canonical();
-        Self { gate, address, tls, step: Step::New, caller: gate.anonymous(Some(address)) }
+        let caller = gate.anonymous(Some(address));
+        Self { gate, address, tls, step: Step::New, challenge: None, caller }
     }
 
     pub(super) const fn caller(&self) -> &Caller {
@@ -64,7 +68,7 @@ impl<'a> Login<'a> {
             || certificate.is_some_and(|certificate| self.gate.accepts(certificate))
     }
 
-    /// Whether the next frame must be passed to [`Self::log_in_with_sasl`].
+    /// Whether the next frame must be passed to [`Self::exchange`].
     pub(super) const fn awaits_raw_message(&self) -> bool {
         matches!(self.step, Step::ChosenWithoutHeader(_))
     }
@@ -100,8 +104,7 @@ impl<'a> Login<'a> {
             return (response(KafkaError::IllegalSaslState), Some(closing));
         }
         let Some(chosen) = chosen else {
-            let closing =
-                Closed::SaslViolation("chose a SASL mechanism other than PLAIN and OAUTHBEARER");
+            let closing = Closed::SaslViolation("chose a SASL mechanism that is not supported");
             return (response(KafkaError::UnsupportedSaslMechanism), Some(closing));
         };
 
@@ -130,10 +133,14 @@ impl<'a> Login<'a> {
         };
 
         // The text is the same for all invalid tokens, so that it does not help an attacker.
-        let message = match self.log_in_with_sasl(message).await {
-            Ok(()) => {
+        let message = match self.exchange(message).await {
+            Ok(auth_bytes) if self.challenge.is_some() => {
+                return Ok((SaslAuthenticateResponse { auth_bytes, ..<_>::default() }, None));
+            }
+            Ok(auth_bytes) => {
                 let session_lifetime_ms = session_lifetime_ms(self.caller.expires_in());
-                let response = SaslAuthenticateResponse { session_lifetime_ms, ..<_>::default() };
+                let response =
+                    SaslAuthenticateResponse { auth_bytes, session_lifetime_ms, ..<_>::default() };
                 return Ok((response, None));
             }
             Err(error) if error.retry() != Retry::Never => return Err(Closed::LoginFailed),
@@ -149,24 +156,56 @@ impl<'a> Login<'a> {
         ))
     }
 
-    /// Logs in with the message of the chosen mechanism.
-    pub(super) async fn log_in_with_sasl(&mut self, message: &[u8]) -> Result<(), AccessError> {
+    /// Handles a message of the chosen mechanism, and returns the server's message.
+    pub(super) async fn exchange(&mut self, message: &[u8]) -> Result<Bytes, AccessError> {
         let (Step::Chosen(mechanism) | Step::ChosenWithoutHeader(mechanism)) = self.step else {
             return Err(AccessError::Unauthenticated);
         };
 
-        let message = mechanism.parse(message).and_then(|message| self.bind_to_first_user(message));
+        let message = match mechanism {
+            Mechanism::Plain => Message::plain(message),
+            Mechanism::OAuthBearer => Message::bearer(message),
+            Mechanism::Scram(hash) => return Box::pin(self.exchange_scram(hash, message)).await,
+        };
+        let message = message.and_then(|message| self.bind_to_first_user(message));
         // A malformed message goes to the gate too, which logs why the login failed.
-        self.log_in(Some(mechanism), Some(message.as_ref().map_err(|why| *why))).await
+        self.log_in(Some(mechanism), Some(message.as_ref().map_err(|why| *why))).await?;
+        Ok(Bytes::new())
+    }
+
+    /// Responds to the first message of SCRAM with a challenge, and logs in with the second.
+    async fn exchange_scram(
+        &mut self,
+        hash: ScramHash,
+        message: &[u8],
+    ) -> Result<Bytes, AccessError> {
+        let proof = match self.challenge.take() {
+            Some(challenge) => challenge.finish(message),
+            None => match ScramChallenge::new(hash, message, &Gate::scram_nonce()) {
+                Ok(challenge) => {
+                    let response = Bytes::copy_from_slice(challenge.message().as_bytes());
+                    self.challenge = Some(Box::new(challenge));
+                    return Ok(response);
+                }
+                Err(why) => Err(why),
+            },
+        };
+
+        let presented = Presented { user: self.first_user(), ..self.presented() };
+        let (caller, response) = self.gate.authenticate_scram(proof, presented).await?;
+        self.caller = caller;
+        self.step = Step::LoggedIn(Some(Mechanism::Scram(hash)));
+        Ok(response.into())
+    }
+
+    /// The user of the connection's first login, if there was one.
+    fn first_user(&self) -> Option<&str> {
+        (self.caller.credential() != Credential::None).then(|| self.caller.principal().as_str())
     }
 
     /// Makes a later login of the connection valid only for the user of its first login.
     fn bind_to_first_user<'m>(&self, message: Message<'m>) -> Result<Message<'m>, &'static str> {
-        if self.caller.credential() == Credential::None {
-            return Ok(message);
-        }
-
-        let first_user = self.caller.principal().as_str();
+        let Some(first_user) = self.first_user() else { return Ok(message) };
         if message.user.as_deref().is_some_and(|user| user != first_user) {
             return Err("a later login of a connection names another user than the first");
         }
@@ -183,15 +222,22 @@ impl<'a> Login<'a> {
         let presented = Presented {
             token: sasl.map(|sasl| sasl.map(|message| message.token)),
             user: sasl.and_then(|sasl| sasl.ok()?.user.as_deref()),
-            certificate: self.tls.as_ref().and_then(|tls| tls.certificate.as_ref()),
-            is_encrypted: self.tls.is_some(),
-            address: Some(self.address),
-            ..Presented::default()
+            ..self.presented()
         };
 
         self.caller = Box::pin(self.gate.authenticate(presented)).await?;
         self.step = Step::LoggedIn(mechanism);
         Ok(())
+    }
+
+    /// What the connection presents without SASL.
+    fn presented(&self) -> Presented<'_> {
+        Presented {
+            certificate: self.tls.as_ref().and_then(|tls| tls.certificate.as_ref()),
+            is_encrypted: self.tls.is_some(),
+            address: Some(self.address),
+            ..Presented::default()
+        }
     }
 }
 

@@ -20,8 +20,9 @@ const INTRODUCTION: &str = "# Kafka protocol
 
 `quipu dev` serves Kafka clients on 127.0.0.1:9092. `quipu serve` does so if `listeners.kafka` is \
 set; see [Settings](config.md). The port \
-follows `tls.client` and `auth.client`. A client logs in with a certificate, with SASL PLAIN, the \
-name of its user and an API token, or with SASL OAUTHBEARER and a JWT. If its token expires, it can \
+follows `tls.client` and `auth.client`. A client logs in with a certificate, with the name of its \
+user and an API token (SASL PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512), \
+or with SASL OAUTHBEARER and a JWT. If its token expires, it can \
 log in again on the same connection (KIP-368).
 ";
 

@@ -1,15 +1,20 @@
-//! The SASL mechanisms of the Kafka port. With both, the client sends one message.
+//! The SASL mechanisms of the Kafka port. With PLAIN and OAUTHBEARER, the client sends one message,
+//! with an API token or a JWT. `quipu-access` reads the two messages of SCRAM.
 
-/// A mechanism. Each accepts API tokens and JWTs.
+use quipu_access::ScramHash;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mechanism {
     /// RFC 4616, with a token as the password.
     Plain,
     /// RFC 7628 and KIP-255.
     OAuthBearer,
+    /// RFC 5802 and KIP-84, with an API token as the password.
+    Scram(ScramHash),
 }
 
-/// The client's message. It has no `Debug`, because it contains a token.
+/// The client's message. It has no `Debug`, because it contains a token. A token that was read from
+/// a file may end with a newline.
 pub(super) struct Message<'a> {
     /// The user name in the message, if any. The token must belong to that user.
     pub(super) user: Option<String>,
@@ -17,12 +22,19 @@ pub(super) struct Message<'a> {
 }
 
 impl Mechanism {
-    pub(super) const ALL: [Self; 2] = [Self::Plain, Self::OAuthBearer];
+    pub(super) const ALL: [Self; 4] = [
+        Self::Plain,
+        Self::OAuthBearer,
+        Self::Scram(ScramHash::Sha256),
+        Self::Scram(ScramHash::Sha512),
+    ];
 
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::OAuthBearer => "OAUTHBEARER",
+            Self::Scram(ScramHash::Sha256) => "SCRAM-SHA-256",
+            Self::Scram(ScramHash::Sha512) => "SCRAM-SHA-512",
         }
     }
 
@@ -31,20 +43,28 @@ impl Mechanism {
         match self {
             Self::Plain => "the name of a user, and a valid API token of that user as the password",
             Self::OAuthBearer => "and a valid JWT of an issuer that the cluster knows",
-        }
-    }
-
-    /// Parses a message. The error is for the node's log. A token that was read from a file may end
-    /// with a newline.
-    pub(super) fn parse(self, message: &[u8]) -> Result<Message<'_>, &'static str> {
-        let text = str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
-        match self {
-            Self::Plain => parse_plain(text),
-            Self::OAuthBearer => {
-                parse_bearer(text).ok_or("the SASL OAUTHBEARER message is malformed")
+            Self::Scram(_) => {
+                "the name of a user, and a token from `quipu token create` as the password, which \
+                 SCRAM needs even if auth.client is off"
             }
         }
     }
+}
+
+impl<'a> Message<'a> {
+    /// Parses a message of PLAIN. The error is for the node's log.
+    pub(super) fn plain(message: &'a [u8]) -> Result<Self, &'static str> {
+        parse_plain(text_of(message)?)
+    }
+
+    /// Parses a message of OAUTHBEARER. The error is for the node's log.
+    pub(super) fn bearer(message: &'a [u8]) -> Result<Self, &'static str> {
+        parse_bearer(text_of(message)?).ok_or("the SASL OAUTHBEARER message is malformed")
+    }
+}
+
+fn text_of(message: &[u8]) -> Result<&str, &'static str> {
+    str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")
 }
 
 /// Parses `[identity] NUL user NUL token`.
@@ -90,7 +110,7 @@ mod tests {
         let invalid: [&[u8]; 5] =
             [b"", b"fees\0secret", b"admin\0fees\0secret", b"\0fees\0a\0b", b"\0fees\0\xFF"];
         for message in invalid {
-            assert!(Mechanism::Plain.parse(message).is_err(), "{message:?}");
+            assert!(Message::plain(message).is_err(), "{message:?}");
         }
     }
 
