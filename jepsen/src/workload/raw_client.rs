@@ -19,7 +19,7 @@ use super::payload;
 use super::place::{TOPICS, WorkloadPartition};
 use super::refusal::{of_wire, unclear};
 use crate::cluster::Cluster;
-use crate::history::{Batch, Failure, Polled, Stamp, Value};
+use crate::history::{Batch, Failure, Polled, Stamp};
 
 /// Timeout for one call.
 const CALL_WAIT: Duration = Duration::from_secs(4);
@@ -215,39 +215,43 @@ fn polled(
 }
 
 /// Decodes the records at or after `from`, batch by batch.
-fn batches(mut bytes: Bytes, place: &WorkloadPartition, from: u64) -> Vec<Batch> {
+pub(super) fn batches(mut bytes: Bytes, place: &WorkloadPartition, from: u64) -> Vec<Batch> {
     let mut found = Vec::new();
     while !bytes.is_empty() {
-        let Some(batch) = next(&mut bytes, place, from) else {
+        let Some(parts) = next(&mut bytes, place, from) else {
             found.push(Batch { offset: from, producer: None, values: vec![payload::unreadable()] });
             return found;
         };
-        found.push(batch);
+        found.extend(parts);
     }
-    found.retain(|batch| !batch.values.is_empty());
     found
 }
 
-/// Decodes the next batch. Returns `None` if it is corrupt.
-fn next(bytes: &mut Bytes, place: &WorkloadPartition, from: u64) -> Option<Batch> {
+/// Decodes the next batch, and splits it where records were erased, because the offsets of a batch
+/// in the history are consecutive. Returns `None` if it is corrupt.
+fn next(bytes: &mut Bytes, place: &WorkloadPartition, from: u64) -> Option<Vec<Batch>> {
     let batch = ValidatedBatch::split_first(bytes).ok()?;
     let base = batch.header().base_offset.get();
-    let mut first = None;
-    let mut values: Vec<Value> = Vec::new();
+    let mut parts: Vec<Batch> = Vec::new();
     for record in quipu_compression::records(&batch, DECOMPRESSED_BYTES_MAX).ok()? {
-        // Trimmed records may have been erased from the batch, so a position is not an offset.
         let (offset, record) = record.ok()?;
-        if offset.get() < from {
+        let offset = offset.get();
+        if offset < from {
             continue;
         }
-        first.get_or_insert_with(|| offset.get());
+
         let at = place.stamp(record.timestamp.get());
-        values.push(payload::read(&record.key, &record.value, &record.headers, at));
+        let value = payload::read(&record.key, &record.value, &record.headers, at);
+        match parts.last_mut().filter(|part| part.offset + part.values.len() as u64 == offset) {
+            Some(part) => part.values.push(value),
+            None => {
+                let skipped = usize::try_from(offset.checked_sub(base)?).ok()?;
+                let producer = stamp(&batch).map(|stamp| stamp.after(skipped));
+                parts.push(Batch { offset, producer, values: vec![value] });
+            }
+        }
     }
-    let offset = first.unwrap_or(base);
-    let skipped = usize::try_from(offset.checked_sub(base)?).ok()?;
-    let producer = stamp(&batch).map(|stamp| stamp.after(skipped));
-    Some(Batch { offset, producer, values })
+    Some(parts)
 }
 
 fn stamp(batch: &ValidatedBatch) -> Option<Stamp> {
@@ -258,4 +262,45 @@ fn stamp(batch: &ValidatedBatch) -> Option<Stamp> {
         epoch: u16::try_from(header.producer_epoch.get()).ok()?,
         sequence: header.base_sequence.get(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::record::{BatchBuilder, Record};
+    use quipu_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs};
+
+    use super::*;
+
+    /// A batch for the offsets 10 to 13. A record's number and its sequence equal its offset.
+    fn stored(kept: &[u64]) -> Bytes {
+        let mut builder = BatchBuilder::new(TimestampMs::new(0));
+        for number in 10..14 {
+            let value = Some(Bytes::from(format!("{number:016x}")));
+            builder.push(&Record { value, ..Record::default() }).unwrap();
+        }
+        let mut whole = builder.finish_plain();
+        whole.set_producer(ProducerId::new(1), ProducerEpoch::new(0), Sequence::new(10)).unwrap();
+
+        let thinned = whole.with_gaps(&whole.section(), |at, _| kept.contains(&(10 + at.get())));
+        let batch = thinned.unwrap().unwrap_or(whole);
+        let prefix = batch.stamped_prefix(Offset::new(10), LeaderEpoch::new(1));
+        Bytes::from([&prefix[..], &batch.bytes()[prefix.len()..]].concat())
+    }
+
+    #[test]
+    fn records_keep_their_offsets_and_sequences_in_a_partly_erased_batch() {
+        let place = WorkloadPartition::new("trimmed", 0);
+        let cases: [&[u64]; 5] = [&[10, 11, 12, 13], &[11, 12, 13], &[10, 12, 13], &[10, 11], &[]];
+        for kept in cases {
+            for from in 9..15 {
+                let mut found = Vec::new();
+                for batch in batches(stored(kept), &place, from) {
+                    assert_eq!(u64::try_from(batch.producer.unwrap().sequence), Ok(batch.offset));
+                    found.extend((batch.offset..).zip(batch.values.iter().map(|value| value.0)));
+                }
+                let expected = kept.iter().filter(|&&at| at >= from).map(|&at| (at, at));
+                assert_eq!(found, Vec::from_iter(expected), "{kept:?} from {from}");
+            }
+        }
+    }
 }
