@@ -173,6 +173,7 @@ impl Checker {
                 format_args!("offset {base} of {partition} is compressed"),
             );
         }
+        assert!(!header.has_gaps(), "a record's position gives its offset only without gaps");
         let records = quipu_compression::records(batch, usize::MAX);
         for (offset, record) in (base..).zip(records.map_err(|error| error.to_string())?) {
             let (_, record) = record.map_err(|error| error.to_string())?;
