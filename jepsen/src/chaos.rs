@@ -29,6 +29,8 @@ const AFTERMATH: Duration = Duration::from_secs(4);
 const WRITE_WAIT: Duration = Duration::from_secs(60);
 /// Minimum required number of acknowledged records per second. Two busy cores achieve this rate.
 const ACKED_PER_SECOND: u64 = 166;
+/// Minimum required number of commits by Kafka members. They make up to five per second.
+const KAFKA_COMMITS_MIN: u64 = 20;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -124,8 +126,9 @@ pub async fn run(options: &Options) -> Result<Outcome> {
         Patience::Usual => Limits { transactions_min, ..limits(options, &plan) },
         Patience::Patient => patient_limits(&plan, &state),
     };
-    let acked_min = limits.acked_min;
-    let start = Start { limits, ..Start::named(&name(options)) };
+    let kafka_commits_min = if options.tls { 0 } else { KAFKA_COMMITS_MIN };
+    let limits = Limits { kafka_commits_min, ..limits };
+    let start = Start { limits: limits.clone(), ..Start::named(&name(options)) };
     let (recorder, recording) = Recorder::create(&history, start)?;
     let lab = options.lab.clone();
     let gear = gear(&kinds, &state);
@@ -149,7 +152,7 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     }
     let transactions = state.has_transactions().then(|| Transactions::start(&recorder, &cluster));
     let remarks =
-        load(&mut cluster, &plan, &recorder, services, transactions, options, acked_min).await?;
+        load(&mut cluster, &plan, &recorder, services, transactions, options, &limits).await?;
     drop(recorder);
     let written = tokio::task::spawn_blocking(move || recording.finish());
     let written = tokio::time::timeout(WRITE_WAIT, written).await;
@@ -245,9 +248,7 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
         };
         // Corruption is detected within 20 s only if checkpoints are frequent.
         let is_seen = !state.has_default_settings() || kind.family() != "rot";
-        // The Kafka port stays reachable before a restore, which would discard commits.
-        let discards = state.has_transactions() && *kind == Kind::RestoredAll;
-        has && kind.fits(options.nodes) && is_seen && !discards && (!options.tls || kind.fits_tls())
+        has && kind.fits(options.nodes) && is_seen && (!options.tls || kind.fits_tls())
     };
     let (possible, left_out): (Vec<Kind>, Vec<Kind>) = options.kinds.iter().partition(|it| can(it));
     if !left_out.is_empty() {
@@ -344,7 +345,7 @@ async fn load(
     services: Option<Services>,
     transactions: Option<Transactions>,
     options: &Options,
-    acked_min: u64,
+    limits: &Limits,
 ) -> Result<Remarks> {
     let phase = |phase| recorder.observe(None, Event::Phase(phase));
     phase(Phase::Load);
@@ -353,10 +354,9 @@ async fn load(
     let nemesis = Nemesis::new(recorder.clone(), load.leads(), services.as_ref());
     let remarks = nemesis.follow(plan, cluster).await?;
     tokio::time::sleep_until(end).await;
-    // Extend the load until enough records are acknowledged, because a slow machine acknowledges
-    // fewer records in the same time.
+    // Extend the load until it has done enough, because a slow machine does less in the same time.
     let latest = end + 5 * options.time;
-    while load.acked() < acked_min && tokio::time::Instant::now() < latest {
+    while !load.has_reached(limits) && tokio::time::Instant::now() < latest {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     phase(Phase::Healed);

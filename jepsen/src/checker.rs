@@ -87,6 +87,7 @@ impl Checker {
             Box::new(stalls::Stalls::default()),
             Box::new(replicas::Replicas::default()),
             Box::new(groups::Ownership::default()),
+            Box::new(groups::KafkaMembers::default()),
             Box::new(groups::Statics::default()),
             Box::new(groups::Positions::default()),
             Box::new(groups::Delivery::default()),

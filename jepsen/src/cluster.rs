@@ -20,7 +20,7 @@ use quipu_client::{Client, NodeId};
 use quipu_testkit::{FakeClock, SlowDisk, until};
 
 use crate::initial_state::InitialState;
-use crate::patience::Patience;
+use crate::patience::{Patience, SESSION_TIMEOUT};
 pub(crate) use certificates::LOAD_USER;
 use certificates::{Certificates, OPERATOR};
 use disk::Disk;
@@ -143,7 +143,8 @@ impl Cluster {
                 program: program.clone(),
                 settings: settings.clone(),
                 security: vec!["listeners.insecure=true".to_owned()],
-                has_kafka: state.has_transactions(),
+                has_kafka: true,
+                kafka_session: SESSION_TIMEOUT.with(patience),
                 clock,
                 flushes: flushes.transpose()?,
                 files_max: None,
@@ -163,6 +164,7 @@ impl Cluster {
         let certificates = Certificates::create(dir, hosts.collect())?;
         for node in &mut self.nodes {
             node.security = certificates.settings(node.id);
+            node.has_kafka = false;
         }
         self.certificates = Some(certificates);
         Ok(())
@@ -200,6 +202,7 @@ impl Cluster {
             settings: node.settings.clone(),
             security: node.security.clone(),
             has_kafka: node.has_kafka,
+            kafka_session: node.kafka_session,
             clock: None,
             flushes: None,
             files_max: None,
@@ -222,10 +225,12 @@ impl Cluster {
     }
 
     /// Exchanges the client address of every node with its spare address, which the workload does
-    /// not know. No node may be running.
+    /// not know. The Kafka port is closed until the next exchange. No node may be running.
     pub(crate) fn change_client_addresses(&mut self) {
+        let has_kafka = self.has_kafka();
         for node in &mut self.nodes {
             std::mem::swap(&mut node.ports.client, &mut node.ports.other_peer);
+            node.has_kafka = has_kafka && !node.has_kafka;
         }
     }
 
@@ -250,6 +255,11 @@ impl Cluster {
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<u64, SocketAddr> {
         self.nodes.iter().map(|node| (node.id(), node.ports.client)).collect()
+    }
+
+    /// Whether the run uses the Kafka port. The suite's clients for it have no TLS.
+    pub(crate) const fn has_kafka(&self) -> bool {
+        self.certificates.is_none()
     }
 
     /// The Kafka address of each node.

@@ -10,7 +10,7 @@ mod recorder;
 mod start;
 mod writer;
 
-pub use call::{Acks, Call, Membership, Stamp, Starts, Value};
+pub use call::{Acks, Call, KAFKA_MEMBER, Membership, Stamp, Starts, Value};
 pub use event::{Event, Line};
 pub use observation::{
     CommittedRead, Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, SagaAction, SagaStep,

@@ -27,6 +27,7 @@ pub mod cluster;
 pub mod figures;
 pub mod history;
 pub mod initial_state;
+mod kafka;
 pub mod neglect;
 pub mod nemesis;
 pub mod page;

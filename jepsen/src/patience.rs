@@ -6,6 +6,9 @@ use std::time::Duration;
 /// The environment variable that makes a process of `chaos-service` patient.
 const VARIABLE: &str = "QUIPU_CHAOS_PATIENT";
 
+/// The session timeout of the members of the group. The usual one is the minimum allowed.
+pub(crate) const SESSION_TIMEOUT: Seconds = Seconds { usual: 6, patient: 30 };
+
 /// Which timeouts the workloads use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Patience {

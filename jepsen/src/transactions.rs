@@ -2,7 +2,6 @@
 //! readers. They run as tasks of the suite, so the order of their lines is the order in time.
 
 mod copier;
-mod kafka;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -16,9 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
 use crate::history::{CommittedRead, Event, Note, Recorder, ServiceSeen, Session};
+use crate::kafka::{Kafka, Place};
 use crate::patience::Patience;
 use copier::Copier;
-use kafka::{Kafka, Place};
 
 /// The name of the service, and of the group that all copiers stage their positions in.
 pub(crate) const GROUP: &str = "transacts";
@@ -94,7 +93,7 @@ impl Transactions {
                 read.records.extend(records);
             }
             let position = loop {
-                let position = kafka.position(place).await?;
+                let position = kafka.position(GROUP, place).await?;
                 if position.is_some() || Instant::now() > deadline {
                     break position;
                 }

@@ -8,6 +8,7 @@ mod access;
 mod admin;
 mod appender;
 mod fetcher;
+mod kafka_member;
 mod last_reads;
 mod member;
 mod observer;
@@ -29,14 +30,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, Servers};
-use crate::history::{Event, Recorder};
+use crate::history::{Event, Limits, Recorder};
 use crate::nemesis::Leads;
 use crate::say::say;
 pub(crate) use access::grant;
 use admin::Admin;
 use appender::Appender;
 use fetcher::Fetcher;
-use member::MemberEnv;
+use member::{MemberEnv, Protocol};
 use observer::Observer;
 use place::{EVENTS, TOPICS, Topic, WorkloadPartition};
 use raw_client::RawClient;
@@ -53,7 +54,7 @@ const SETTINGS: [(&str, &str); 2] = [("segment-bytes", "1MiB"), ("segment-time",
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of sessions that read with plain fetches.
 const FETCHERS: u64 = 2;
-/// Number of members in the consumer group.
+/// Number of members in the consumer group. One uses the Kafka port, if that is open.
 const MEMBERS: u64 = 3;
 
 /// The topics of the load.
@@ -80,6 +81,7 @@ pub(crate) struct Workload {
     stop: watch::Sender<bool>,
     leads: watch::Receiver<Leads>,
     acked: Arc<AtomicU64>,
+    kafka_commits: Arc<AtomicU64>,
 }
 
 impl Workload {
@@ -99,16 +101,25 @@ impl Workload {
         let (leads_in, leads) = watch::channel(Leads::new());
         let observer = Observer::new(recorder.clone(), client.clone(), leads_in).await?;
         let (tasks, members, acked) = (JoinSet::new(), Vec::new(), Arc::default());
-        let mut load = Self { tasks, members, stop, leads, acked };
+        let mut load = Self { tasks, members, stop, leads, acked, kafka_commits: Arc::default() };
         load.tasks.spawn(observer.run(stopped.clone()));
         load.tasks.spawn(print_progress(load.acked.clone(), stopped.clone()));
         load.append(recorder, &servers, rate, &stopped).await?;
         load.read(recorder, cluster, &client, seed, &stopped)?;
-        let (grants, recorder) = (Arc::default(), recorder.clone());
-        let env = MemberEnv { servers, recorder, stop: stopped, grants };
+
+        let env = MemberEnv {
+            servers,
+            recorder: recorder.clone(),
+            stop: stopped,
+            grants: Arc::default(),
+            kafka_nodes: cluster.kafka_addresses(),
+            kafka_commits: load.kafka_commits.clone(),
+        };
         for number in 0..MEMBERS {
-            load.members
-                .push(env.spawn_member_slot(seed.wrapping_mul(MEMBERS).wrapping_add(number))?);
+            let is_kafka = number == 0 && cluster.has_kafka();
+            let protocol = if is_kafka { Protocol::Kafka } else { Protocol::Native };
+            let seed = seed.wrapping_mul(MEMBERS).wrapping_add(number);
+            load.members.push(env.spawn_member_slot(protocol, seed)?);
         }
         Ok(load)
     }
@@ -168,6 +179,12 @@ impl Workload {
     /// The number of records that were acknowledged so far.
     pub(crate) fn acked(&self) -> u64 {
         self.acked.load(Ordering::Relaxed)
+    }
+
+    /// Whether the workload has done enough for the run to be conclusive.
+    pub(crate) fn has_reached(&self, limits: &Limits) -> bool {
+        self.acked() >= limits.acked_min
+            && self.kafka_commits.load(Ordering::Relaxed) >= limits.kafka_commits_min
     }
 
     /// Stops the workload and resolves once the last response is recorded.

@@ -59,6 +59,10 @@ pub(crate) fn gaps(run: &Run, counts: &Counts) -> Vec<String> {
         let (acked, asked) = (run.transactions, limits.transactions_min);
         gaps.push(format!("{acked} transactions committed, but at least {asked} are required"));
     }
+    if run.kafka_commits < limits.kafka_commits_min {
+        let (acked, asked) = (run.kafka_commits, limits.kafka_commits_min);
+        gaps.push(format!("Kafka members made {acked} commits, but at least {asked} are required"));
+    }
     if counts.faults < limits.faults_min {
         let (faults, asked) = (counts.faults, limits.faults_min);
         gaps.push(format!("{faults} faults took effect, but at least {asked} are required"));

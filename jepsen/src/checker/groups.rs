@@ -3,12 +3,14 @@
 
 mod delivery;
 mod healing;
+mod kafka;
 mod ownership;
 mod positions;
 mod statics;
 
 pub(crate) use delivery::Delivery;
 pub(crate) use healing::Healing;
+pub(crate) use kafka::KafkaMembers;
 pub(crate) use ownership::Ownership;
 pub(crate) use positions::Positions;
 pub(crate) use statics::Statics;

@@ -19,6 +19,8 @@ pub(crate) struct Run {
     pub logs: Logs,
     /// The number of transactions whose commit was acknowledged.
     pub transactions: u64,
+    /// The number of acknowledged commits by group members on the Kafka port.
+    pub kafka_commits: u64,
     pub paces: Vec<Pace>,
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Node {
     pub(super) security: Vec<String>,
     /// Whether the Kafka port is open, which halves the connections of the client port.
     pub(super) has_kafka: bool,
+    /// The session timeout of Kafka members, which cannot choose their own.
+    pub(super) kafka_session: Duration,
     /// Present if the node's wall clock can be skewed.
     pub(super) clock: Option<FakeClock>,
     /// Present if the node's flushes can be delayed.
@@ -157,6 +159,7 @@ impl Node {
         flags.extend(self.settings.iter().map(|&setting| setting.to_owned()));
         if self.has_kafka {
             flags.push(format!("listeners.kafka={}", self.ports.kafka));
+            flags.push(format!("kafka.group-session-timeout={}s", self.kafka_session.as_secs()));
         }
         flags
     }

@@ -55,6 +55,9 @@ pub enum Starts {
     Latest,
 }
 
+/// How the id of a member on the Kafka port starts.
+pub const KAFKA_MEMBER: &str = "kafka-";
+
 /// A member of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -66,6 +69,14 @@ pub struct Membership {
     /// The group epoch the member knows.
     #[serde(default)]
     pub epoch: u64,
+}
+
+impl Membership {
+    /// Whether the member uses the Kafka port.
+    #[must_use]
+    pub fn is_kafka(&self) -> bool {
+        self.member.starts_with(KAFKA_MEMBER)
+    }
 }
 
 /// A client request. One client process may have several calls in flight.

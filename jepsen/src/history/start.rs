@@ -55,6 +55,8 @@ pub struct Limits {
     pub acked_min: u64,
     /// Minimum number of transactions whose commit was acknowledged.
     pub transactions_min: u64,
+    /// Minimum number of acknowledged commits by group members on the Kafka port.
+    pub kafka_commits_min: u64,
     /// Minimum number of faults that took effect.
     pub faults_min: u64,
     /// Minimum number of faults that took effect on a leader.
@@ -86,6 +88,7 @@ impl Default for Limits {
         Self {
             acked_min: 100_000,
             transactions_min: 0,
+            kafka_commits_min: 0,
             faults_min: 10,
             leader_faults_min: 1,
             indeterminate_percent_max: 50,

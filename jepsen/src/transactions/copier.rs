@@ -10,9 +10,9 @@ use quipu_runtime::Rng;
 use quipu_testkit::{TransactionRequest, TransactionalProducer};
 use tokio::time::{sleep, timeout};
 
-use super::kafka::{ATTEMPT_WAIT, Kafka, Place, Route, accepted};
 use super::{COPIERS, COPIES, GROUP, ORIGINALS, PACE, note};
 use crate::history::{Note, Session, TransactionStep as Step};
+use crate::kafka::{ATTEMPT_WAIT, Kafka, Place, Route, accepted};
 use crate::patience::{Patience, Seconds};
 
 /// The timeout of a transaction. The longer faults exceed the usual one.
@@ -87,7 +87,7 @@ impl Copier {
     /// some originals for later transactions to copy.
     async fn copy(&mut self) -> Result<()> {
         let source = Place::new(ORIGINALS.0, self.index + COPIERS * self.below(2));
-        let Some(from) = self.kafka.position(source).await? else { return Ok(()) };
+        let Some(from) = self.kafka.position(GROUP, source).await? else { return Ok(()) };
         note(&self.session, Note::Position { partition: source.name(), offset: from });
         let read = self.kafka.read(source, from).await?;
         let (copies, next) = (read.records.len() as u64, read.next);

@@ -4,6 +4,7 @@
 //! all its tasks, so the member sends no leave request and its heartbeats simply stop.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -14,6 +15,7 @@ use quipu_client::{Consumer, ConsumerState, Message, Rebalance, TopicPartition};
 use quipu_runtime::Rng;
 use tokio::sync::watch;
 
+use super::kafka_member::KafkaMember;
 use super::payload;
 use super::place::{EVENTS, WorkloadPartition};
 use super::refusal::{of_client, unclear};
@@ -21,12 +23,10 @@ use crate::cluster::Servers;
 use crate::history::{
     Batch, Call, Event, Membership, Outcome, Owned, Partition, Polled, Recorder, Session, Starts,
 };
-use crate::patience::{Patience, Seconds};
+use crate::patience::{Patience, SESSION_TIMEOUT, Seconds};
 
 /// The name of the consumer group.
 pub(super) const GROUP: &str = "crew";
-/// The usual session timeout is the minimum allowed.
-const SESSION_TIMEOUT: Seconds = Seconds { usual: 6, patient: 30 };
 /// A poll returns `POLL_RECORDS` records, or whatever is available after `POLL_WAIT`.
 const POLL_RECORDS: usize = 200;
 const POLL_WAIT: Duration = Duration::from_millis(250);
@@ -35,7 +35,7 @@ const LIFE_MS: (u64, u64) = (6_000, 14_000);
 /// The same on a slow cluster, where a join alone can outlast the usual lifetime.
 const PATIENT_LIFE_MS: (u64, u64) = (60_000, 140_000);
 /// Timeout for a leaving member to commit.
-const SHUTDOWN_TIMEOUT: Seconds = Seconds { usual: 5, patient: 30 };
+pub(super) const SHUTDOWN_TIMEOUT: Seconds = Seconds { usual: 5, patient: 30 };
 /// The size of the range of grant numbers that is reserved for each group epoch. A grant is one
 /// assignment of partitions to a member. The client reports assignments without their epoch, so
 /// each grant gets a distinct number within the range of the last known epoch.
@@ -47,6 +47,13 @@ pub(super) const fn epoch(of_group: u64) -> u64 {
     of_group.saturating_mul(GRANTS_PER_EPOCH).saturating_add(GRANTS_PER_EPOCH - 1)
 }
 
+/// How a member talks to the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Protocol {
+    Native,
+    Kafka,
+}
+
 /// The state that all members of a run share.
 #[derive(Clone, Debug)]
 pub(super) struct MemberEnv {
@@ -55,17 +62,24 @@ pub(super) struct MemberEnv {
     pub(super) stop: watch::Receiver<bool>,
     /// Counts grants.
     pub(super) grants: Arc<AtomicU64>,
+    pub(super) kafka_nodes: Vec<SocketAddr>,
+    /// Counts the acknowledged commits of Kafka members.
+    pub(super) kafka_commits: Arc<AtomicU64>,
 }
 
 impl MemberEnv {
     /// Starts a thread that runs one member after another until it is stopped.
-    pub(super) fn spawn_member_slot(&self, seed: u64) -> std::io::Result<JoinHandle<Result<()>>> {
+    pub(super) fn spawn_member_slot(
+        &self,
+        protocol: Protocol,
+        seed: u64,
+    ) -> std::io::Result<JoinHandle<Result<()>>> {
         let env = self.clone();
         let name = format!("member-{seed}");
-        std::thread::Builder::new().name(name).spawn(move || env.work(Rng::seeded(seed)))
+        std::thread::Builder::new().name(name).spawn(move || env.work(protocol, Rng::seeded(seed)))
     }
 
-    fn work(&self, mut rng: Rng) -> Result<()> {
+    fn work(&self, protocol: Protocol, mut rng: Rng) -> Result<()> {
         let (least, more) = match self.servers.patience {
             Patience::Usual => LIFE_MS,
             Patience::Patient => PATIENT_LIFE_MS,
@@ -74,22 +88,26 @@ impl MemberEnv {
             let life = Duration::from_millis(least + rng.below(more));
             let dies = rng.below(2) == 0;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(self.live(life, dies));
+            let end = self.end_of(life);
+            match protocol {
+                Protocol::Native => runtime.block_on(self.live(end, dies)),
+                Protocol::Kafka => runtime.block_on(KafkaMember::new(self).live(end, dies)),
+            }
             runtime.shutdown_background();
         }
         Ok(())
     }
 
-    async fn live(&self, life: Duration, dies: bool) {
-        let session = self.recorder.session(None);
-        let member = Member::new(session, self.grants.clone());
+    async fn end_of(&self, life: Duration) {
         let mut stop = self.stop.clone();
-        let end = async {
-            tokio::select! {
-                () = tokio::time::sleep(life) => {}
-                _ = stop.changed() => {}
-            }
-        };
+        tokio::select! {
+            () = tokio::time::sleep(life) => {}
+            _ = stop.changed() => {}
+        }
+    }
+
+    async fn live(&self, end: impl Future<Output = ()>, dies: bool) {
+        let member = Member::new("m", self);
         tokio::pin!(end);
         let consumer = tokio::select! {
             () = &mut end => None,
@@ -108,23 +126,25 @@ impl MemberEnv {
 
 /// One member, from its join to its exit. Clones represent the same member.
 #[derive(Clone, Debug)]
-struct Member {
-    session: Session,
+pub(super) struct Member {
+    pub(super) session: Session,
     name: String,
     grants: Arc<AtomicU64>,
     /// The last epoch received (`known_epoch`) and the epoch of the last grant (`granted`).
-    known_epoch: Arc<AtomicU64>,
+    pub(super) known_epoch: Arc<AtomicU64>,
     granted: Arc<AtomicU64>,
 }
 
 impl Member {
-    fn new(session: Session, grants: Arc<AtomicU64>) -> Self {
-        let name = format!("m{}", session.process());
+    pub(super) fn new(prefix: &str, env: &MemberEnv) -> Self {
+        let session = env.recorder.session(None);
+        let name = format!("{prefix}{}", session.process());
+        let grants = env.grants.clone();
         Self { session, name, grants, known_epoch: Arc::default(), granted: Arc::default() }
     }
 
     /// The member's identity, with the epoch of its last grant.
-    fn by(&self) -> Membership {
+    pub(super) fn by(&self) -> Membership {
         let epoch = self.granted.load(Ordering::Relaxed);
         Membership { group: GROUP.to_owned(), member: self.name.clone(), epoch }
     }
@@ -160,7 +180,7 @@ impl Member {
     }
 
     /// Records a rebalance. Called from the consumer's own task.
-    fn told(&self, change: Rebalance) {
+    pub(super) fn told(&self, change: Rebalance) {
         let event = match change {
             Rebalance::Assigned(partitions) => {
                 let number = self.grants.fetch_add(1, Ordering::Relaxed) % GRANTS_PER_EPOCH;

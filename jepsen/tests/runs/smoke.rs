@@ -23,6 +23,9 @@ fn judge(minutes: u64, args: &[&str]) -> Result<()> {
     assert_eq!(report.verdict, Verdict::Valid);
     assert!(report.counts.acked_records >= minutes * RECORDS_A_MINUTE, "{:?}", report.counts);
     assert!(report.counts.faults >= minutes * FAULTS_A_MINUTE, "{:?}", report.counts);
+    for name in ["kafka_records", "kafka_commits", "kafka_handovers"] {
+        assert!(report.notes.get(name).is_some_and(|it| *it > 0), "{name}: {:?}", report.notes);
+    }
     assert_eq!(
         result["report"]["counts"]["lines"], report.counts.lines,
         "both checkers read the same history"

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
@@ -13,15 +14,15 @@ use quipu_testkit::{KafkaConnection, TransactionRequest};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{GROUP, PACE};
 use crate::history::{CommittedRead, Partition};
 use crate::patience::{Patience, Seconds};
 
 /// Timeout of one attempt. The usual one is shorter than most faults, so that they leave requests
 /// behind on abandoned connections.
-pub(super) const ATTEMPT_WAIT: Seconds = Seconds { usual: 2, patient: 30 };
+pub(crate) const ATTEMPT_WAIT: Seconds = Seconds { usual: 2, patient: 30 };
 /// How long a request is retried.
 const RETRY_WAIT: Seconds = Seconds { usual: 15, patient: 120 };
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const FETCH_BYTES: i32 = 16 << 10;
 /// Errors after which a request is repeated on the same connection.
 const BUSY: [KafkaError; 2] =
@@ -42,33 +43,35 @@ const ELSEWHERE: [KafkaError; 10] = [
 
 /// A partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Place {
-    pub(super) topic: &'static str,
-    pub(super) index: i32,
+pub(crate) struct Place {
+    pub(crate) topic: &'static str,
+    pub(crate) index: i32,
 }
 
 impl Place {
-    pub(super) const fn new(topic: &'static str, index: u32) -> Self {
+    pub(crate) const fn new(topic: &'static str, index: u32) -> Self {
         Self { topic, index: index.cast_signed() }
     }
 
-    pub(super) fn name(self) -> Partition {
+    pub(crate) fn name(self) -> Partition {
         format!("{}/{}", self.topic, self.index).parse().expect("the name has the form TOPIC/INDEX")
     }
 }
 
 /// The node that a request is for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Route {
+pub(crate) enum Route {
     Leader(Place),
     /// The coordinator of a transactional id or of a group.
     Coordinator(String),
 }
 
 #[derive(Debug)]
-pub(super) struct Kafka {
+pub(crate) struct Kafka {
     nodes: Vec<SocketAddr>,
-    pub(super) patience: Patience,
+    pub(crate) patience: Patience,
+    /// Whether an attempt of the last call got no response, and so may still arrive.
+    pub(crate) has_stray_copy: bool,
     connections: HashMap<Route, KafkaConnection>,
     /// Where [`Self::follow`] continues.
     cursors: HashMap<Place, u64>,
@@ -76,18 +79,25 @@ pub(super) struct Kafka {
 }
 
 impl Kafka {
-    pub(super) fn new(nodes: &[SocketAddr], patience: Patience) -> Self {
+    pub(crate) fn new(nodes: &[SocketAddr], patience: Patience) -> Self {
         let (connections, cursors) = Default::default();
-        Self { nodes: nodes.to_vec(), patience, connections, cursors, rng: Rng::from_entropy() }
+        Self {
+            nodes: nodes.to_vec(),
+            patience,
+            has_stray_copy: false,
+            connections,
+            cursors,
+            rng: Rng::from_entropy(),
+        }
     }
 
     /// Stops using a connection, but leaves it open.
-    pub(super) fn abandon(&mut self, route: &Route) -> Option<KafkaConnection> {
+    pub(crate) fn abandon(&mut self, route: &Route) -> Option<KafkaConnection> {
         self.connections.remove(route)
     }
 
-    /// Sends a request of a transactional producer, and returns its final error code.
-    pub(super) async fn transact<R: TransactionRequest>(
+    /// Sends a request in its newest version, and returns its final error code.
+    pub(crate) async fn transact<R: TransactionRequest>(
         &mut self,
         route: &Route,
         request: &R,
@@ -97,7 +107,7 @@ impl Kafka {
     }
 
     /// Starts a new epoch, and returns it with the producer id.
-    pub(super) async fn init(
+    pub(crate) async fn init(
         &mut self,
         route: &Route,
         request: &InitProducerIdRequest,
@@ -107,11 +117,11 @@ impl Kafka {
         accepted(self.call(route, 4, request, pair).await?).context("InitProducerId")
     }
 
-    /// The position of the group, or `None` while a transaction has staged another.
-    pub(super) async fn position(&mut self, place: Place) -> Result<Option<u64>> {
+    /// The position of a group, or `None` while a transaction has staged another.
+    pub(crate) async fn position(&mut self, group: &str, place: Place) -> Result<Option<u64>> {
         let (name, partition_indexes) = (place.topic.to_owned(), vec![place.index]);
         let request = OffsetFetchRequest {
-            group_id: GROUP.to_owned(),
+            group_id: group.to_owned(),
             topics: Some(vec![OffsetFetchRequestTopic { name, partition_indexes }]),
             require_stable: true,
             ..Default::default()
@@ -123,14 +133,14 @@ impl Kafka {
             let found = response.topics.pop()?.partitions.pop()?;
             Some((found.error_code, found.committed_offset))
         };
-        match self.call(&Route::Coordinator(GROUP.to_owned()), 7, &request, offset).await? {
+        match self.call(&Route::Coordinator(group.to_owned()), 7, &request, offset).await? {
             (KafkaError::UnstableOffsetCommit, _) => Ok(None),
             found => Ok(Some(accepted(found).context("OffsetFetch")?.max(0).cast_unsigned())),
         }
     }
 
     /// The high watermark, which open transactions do not limit.
-    pub(super) async fn end(&mut self, place: Place) -> Result<u64> {
+    pub(crate) async fn end(&mut self, place: Place) -> Result<u64> {
         let (partition_index, timestamp) = (place.index, -1);
         let latest = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
         let topics = vec![ListOffsetsTopic { name: place.topic.into(), partitions: vec![latest] }];
@@ -144,7 +154,7 @@ impl Kafka {
     }
 
     /// Continues to read a partition where the last call stopped, or at a random earlier offset.
-    pub(super) async fn follow(&mut self, place: Place, rewinds: bool) -> Result<CommittedRead> {
+    pub(crate) async fn follow(&mut self, place: Place, rewinds: bool) -> Result<CommittedRead> {
         let next = self.cursors.get(&place).copied().unwrap_or_default();
         let from = if rewinds { self.rng.below(next + 1) } else { next };
         let read = self.read(place, from).await?;
@@ -152,12 +162,17 @@ impl Kafka {
         Ok(read)
     }
 
+    /// One fetch of records that transactions wrote.
+    pub(crate) async fn read(&mut self, place: Place, from: u64) -> Result<CommittedRead> {
+        decode(place, from, self.fetch(place, from, FETCH_BYTES).await?)
+    }
+
     /// One fetch with `read_committed` that does not wait.
-    pub(super) async fn read(&mut self, place: Place, from: u64) -> Result<CommittedRead> {
+    pub(crate) async fn fetch(&mut self, place: Place, from: u64, bytes_max: i32) -> Result<Bytes> {
         let partitions = vec![FetchPartition {
             partition: place.index,
             fetch_offset: from.try_into()?,
-            partition_max_bytes: FETCH_BYTES,
+            partition_max_bytes: bytes_max,
             ..Default::default()
         }];
         let topic = FetchTopic { topic: place.topic.to_owned(), partitions, ..Default::default() };
@@ -168,11 +183,11 @@ impl Kafka {
             Some((found.error_code, found.records.0.concat()))
         };
         let found = self.call(&Route::Leader(place), 12, &request, records).await?;
-        decode(place, from, accepted(found).context("Fetch")?.into())
+        Ok(accepted(found).context("Fetch")?.into())
     }
 
     /// Repeats a request until its error code is final. `result` extracts the code from a response.
-    async fn call<R: ApiRequest, T>(
+    pub(crate) async fn call<R: ApiRequest, T>(
         &mut self,
         route: &Route,
         version: i16,
@@ -182,11 +197,15 @@ impl Kafka {
         let attempt_wait = ATTEMPT_WAIT.with(self.patience);
         let retry_wait = RETRY_WAIT.with(self.patience);
         let deadline = Instant::now() + retry_wait;
+        self.has_stray_copy = false;
         loop {
+            let mut is_in_flight = false;
             let attempt = async {
                 let mut connection = self.connection(route).await?;
+                is_in_flight = true;
                 let id = connection.send(version, request).await?;
                 let response = connection.receive::<R>(version, id).await?;
+                is_in_flight = false;
                 anyhow::Ok((connection, result(response).context("the response is empty")?))
             };
             let why = match timeout(attempt_wait, attempt).await {
@@ -201,10 +220,11 @@ impl Kafka {
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(late) => late.to_string(),
             };
+            self.has_stray_copy |= is_in_flight;
             if Instant::now() > deadline {
                 bail!("{} for {route:?} still fails after {retry_wait:?}: {why}", R::API.name());
             }
-            sleep(PACE).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -224,7 +244,7 @@ impl Kafka {
 }
 
 /// The value of a response without an error.
-pub(super) fn accepted<T>((code, value): (KafkaError, T)) -> Result<T> {
+pub(crate) fn accepted<T>((code, value): (KafkaError, T)) -> Result<T> {
     if code == KafkaError::None { Ok(value) } else { bail!("{code:?}") }
 }
 
