@@ -18,6 +18,12 @@ consume GROUP TOPIC…    Reads from the earliest offset as a member of the grou
                         records, as librdkafka and KafkaJS always do. kafka-go prints a transaction marker with the
                         key `|`, and fetches as few bytes as it can if KAFKA_SMALL_FETCHES is set.
                         KAFKA_RACK sets `client.rack`, and a request timeout of 5 s (confluent-kafka and Java).
+member GROUP TOPIC NAME Reads as a member with this client id, and leaves when the file NAME.stop exists. It exits at
+                        the first error. It prints `MICROSECONDS NAME KIND TOPIC/PARTITION OFFSET`, where the kind
+                        is assigned, read, revoked or lost. A topic that starts with ^ is a regular expression.
+                        KAFKA_INSTANCE makes it static. KAFKA_PROTOCOL sets `group.protocol`, also for `copy`
+                        (confluent-kafka, Java, and franz-go, which accepts several names).
+tick TOPIC COUNT PERIOD Sends a record to each of COUNT partitions in every period (franz-go).
 count TOPIC KEY         Sends the numbers 0, 1, 2, … to each partition with an idempotent producer, until
                         the file TOPIC.stop exists. For each acknowledgement, it prints the partition,
                         the number, the offset and the time. It exits at the first failed delivery
@@ -28,7 +34,7 @@ copy NAME ID            Copies NAME-in to NAME-out in the group NAME, in transac
                         commit the offsets. The new key is the partition, and the new value `copy of VALUE`.
                         It prints `committed` or `aborted` for each transaction, and exits if it is fenced.
                         If the file `hold` exists after it has written the records, it prints `holding` and
-                        waits until the file is deleted (confluent-kafka, franz-go and Spring).
+                        waits until the file is deleted (confluent-kafka, Java, franz-go and Spring).
 open TOPIC ID           Writes a record in a transaction with this id, and leaves it open (Java).
 abort TOPIC             Writes more than 1,000 aborted transactions and a large one among committed ones,
                         and prints `offset value` for each committed record (confluent-kafka).

@@ -112,5 +112,12 @@ def librdkafka_reports_its_results(cluster: ApacheKafka, directory: Path) -> Non
     foreign_suites.run_librdkafka(cluster, without_topic_creation, directory, selection("librdkafka"), "apache-librdkafka")
 
 
+def librdkafka_reports_its_results_with_the_consumer_protocol(cluster: ApacheKafka, directory: Path) -> None:
+    suite = "librdkafka-groups"
+    foreign_suites.run_librdkafka(
+        cluster, without_topic_creation, directory, selection(suite), f"apache-{suite}", **foreign_suites.CONSUMER_PROTOCOL
+    )
+
+
 def rskafka_reports_its_results(cluster: ApacheKafka, directory: Path) -> None:
     foreign_suites.run_rskafka(cluster, directory, selection("rskafka"), "apache-rskafka")

@@ -38,6 +38,7 @@ TRANSACTION_PARTS = """
     misuse_txn basic_producer_txn consumer_producer_txn fenced_txn fatal_idempo_error_without_kip360 empty_txn
     wmark_isolation_level txn_abort_control_message_leader_epoch
 """.split()
+CONSUMER_PROTOCOL = {"TEST_CONSUMER_GROUP_PROTOCOL": "consumer"}
 
 # Whether the test with this name is to run.
 Selection = Callable[[str], bool]
@@ -137,16 +138,38 @@ def prepare_librdkafka(cluster: Fixture) -> None:
     cluster.environment |= {"KAFKA_VERSION": "4.0.0", "KAFKA_PATH": str(cluster.home), "BROKERS": cluster.servers}
 
 
-def librdkafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
-    def second() -> Cluster:
-        return librdkafka_cluster("kafka.create-topics=false")
+def without_topic_creation() -> Cluster:
+    return librdkafka_cluster("kafka.create-topics=false")
 
-    results = run_librdkafka(cluster, second, directory, named_tests() or (lambda _: True), "librdkafka")
+
+def librdkafka_passes_its_own_tests(cluster: Cluster, directory: Path) -> None:
+    results = run_librdkafka(cluster, without_topic_creation, directory, named_tests() or (lambda _: True), "librdkafka")
     assert_only_known_failures("librdkafka", results)
 
 
+def depends_on_protocol(directory: Path, name: str) -> bool:
+    """Whether a test subscribes or commits offsets. Of a test with parts, only the parts count."""
+    test, _, part = name.partition("/")
+    if test == "0081_admin":
+        # librdkafka runs DescribeConsumerGroups only with the classic protocol.
+        return "Group" in part and part != "DescribeConsumerGroups"
+    if test == "0103_transactions":
+        return bool(part)
+    sources = directory.glob(f"source/tests/{test[:4]}-*.c*")
+    return any(re.search(rb"subscribe\w*\(|commit\w*\(|group_protocol", it.read_bytes()) for it in sources)
+
+
+def librdkafka_passes_its_own_tests_with_the_consumer_protocol(cluster: Cluster, directory: Path) -> None:
+    def is_selected(name: str) -> bool:
+        return is_named(name) and depends_on_protocol(directory, name)
+
+    is_named = named_tests() or (lambda _: True)
+    results = run_librdkafka(cluster, without_topic_creation, directory, is_selected, "librdkafka-groups", **CONSUMER_PROTOCOL)
+    assert_only_known_failures("librdkafka-groups", results)
+
+
 def run_librdkafka(
-    cluster: Fixture, second: Callable[[], Fixture], directory: Path, is_selected: Selection, label: str
+    cluster: Fixture, second: Callable[[], Fixture], directory: Path, is_selected: Selection, label: str, **environment: str
 ) -> list[Result]:
     """`second` returns a cluster that does not create missing topics.
 
@@ -159,7 +182,7 @@ def run_librdkafka(
     def run(key: str) -> list[Result]:
         number, scenario, *part = re.split("[-/]", key)
         command = [directory / "build/tests/test-runner", "-L", "-p1", "-s", scenario]
-        variables = {"TESTS": number} | {"SUBTESTS": f"do_test_{it}:" for it in part}
+        variables = environment | {"TESTS": number} | {"SUBTESTS": f"do_test_{it}:" for it in part}
         code, output = run_logged(clusters[scenario], f"{label}-{key}", command, **variables)
         return [librdkafka_result(name, code, output) for name in tests[key]]
 

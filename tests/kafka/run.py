@@ -11,7 +11,8 @@ The merge gate runs the part `quick`, and the long set runs the other parts. Wit
 `quick`, `frameworks` and `clients` run. `timed` is the suite `failover`, which checks response times
 and needs an otherwise idle machine. `foreign` is the tests of librdkafka and rskafka, which take many
 minutes to build and run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start
-of their names.
+of their names. The part `groups` tests `group.protocol=consumer` with our programs (the suites of
+`groups`, with the control `apache-groups`) and with librdkafka's tests (`librdkafka-groups`).
 
 Some suites are in no part, and run only when they are named. `kafka-exporter` needs the program
 kafka_exporter on the PATH. `apache` runs the tests in known-failures/ against three nodes of Apache
@@ -35,6 +36,7 @@ import foreign_apache
 import foreign_build
 import foreign_suites
 import foreign_tools
+import groups
 import scenarios
 import oauth
 import odd_logs
@@ -102,6 +104,25 @@ CONTROLS = {f"apache-{name}": it._replace(fixture=foreign_apache.ApacheKafka) fo
 CONTROLS["apache-transactions-confluent-kafka"] = Suite(
     clients.debian_confluent, [*TRANSACTION, *transactions.COPY], foreign_apache.ApacheKafka
 )
+PAUSED_COPY = [transactions.a_paused_copy_cannot_commit_after_it_lost_its_partitions]
+GROUP_COPY = [*PAUSED_COPY, transactions.a_copy_is_exact_while_the_program_and_each_node_are_killed]
+SHORT_SESSIONS = {
+    "groups-kills": Suite(groups.all_clients, groups.KILLS, groups.short_sessions),
+    "groups-copy-java": Suite(groups.java, GROUP_COPY, groups.short_sessions),
+    "groups-copy-librdkafka": Suite(groups.librdkafka, GROUP_COPY, groups.short_sessions),
+    "groups-copy-franz-go": Suite(groups.franz_go, GROUP_COPY, groups.short_sessions),
+}
+GROUPS = {
+    "groups-changes": Suite(groups.all_clients, groups.CHANGES),
+    "groups-regex": Suite(groups.all_clients, [groups.a_regex_selects_a_new_topic_but_not_a_denied_one], secure.secure_cluster),
+    **SHORT_SESSIONS,
+}
+GROUP_CONTROLS = {
+    "apache-groups-changes": Suite(groups.all_clients, groups.PORTABLE, foreign_apache.ApacheKafka),
+    **{f"apache-{name}": it._replace(fixture=groups.apache_with_short_sessions) for name, it in SHORT_SESSIONS.items()},
+}
+# For the same reason as above, this control kills no node. Debian's version lacks the protocol.
+GROUP_CONTROLS["apache-groups-copy-librdkafka"] = Suite(groups.librdkafka, PAUSED_COPY, groups.apache_with_short_sessions)
 SUITES = {
     "quick-kcat": Suite(clients.Kcat, [*EXCHANGE, documents.the_commands_of_the_guide_print_what_is_shown], Node),
     "quick-python": Suite(
@@ -112,6 +133,7 @@ SUITES = {
         [secure.a_token_writes_and_a_certificate_reads_while_a_leader_is_killed],
         secure.secure_cluster,
     ),
+    "quick-groups": Suite(groups.librdkafka, [groups.a_second_member_takes_over_half_of_the_partitions], Node),
     "kcat": Suite(clients.Kcat, [*COMMON, scenarios.kcat_lists_the_brokers_and_the_partitions]),
     "confluent-kafka": Suite(clients.confluent, WITH_COMPRESSION),
     "kafka-python": Suite(clients.kafka_python, WITH_ERRORS),
@@ -163,6 +185,8 @@ SUITES = {
     "streams": Suite(streams.java, streams.TESTS),
     **TRANSACTIONS,
     **CONTROLS,
+    **GROUPS,
+    **GROUP_CONTROLS,
     "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
     "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
     "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
@@ -172,19 +196,30 @@ SUITES = {
     "librdkafka": Suite(
         foreign_build.librdkafka, [foreign_suites.librdkafka_passes_its_own_tests], foreign_suites.librdkafka_cluster
     ),
+    "librdkafka-groups": Suite(
+        foreign_build.librdkafka,
+        [foreign_suites.librdkafka_passes_its_own_tests_with_the_consumer_protocol],
+        foreign_suites.librdkafka_cluster,
+    ),
     "rskafka": Suite(foreign_build.rskafka, [foreign_suites.rskafka_passes_its_own_tests], foreign_suites.rskafka_cluster),
     "apache-librdkafka": Suite(
         foreign_build.librdkafka, [foreign_apache.librdkafka_reports_its_results], foreign_apache.ApacheKafka
+    ),
+    "apache-librdkafka-groups": Suite(
+        foreign_build.librdkafka,
+        [foreign_apache.librdkafka_reports_its_results_with_the_consumer_protocol],
+        foreign_apache.ApacheKafka,
     ),
     "apache-rskafka": Suite(
         foreign_build.rskafka, [foreign_apache.rskafka_reports_its_results], foreign_apache.without_topic_creation
     ),
 }
 # The controls test Apache Kafka and not Quipu, and no registry has kafka_exporter.
-IN_NO_PART = ["apache-librdkafka", "apache-rskafka", *CONTROLS, "kafka-exporter"]
+IN_NO_PART = ["apache-librdkafka", "apache-librdkafka-groups", "apache-rskafka", *CONTROLS, *GROUP_CONTROLS, "kafka-exporter"]
 PARTS = {
-    "quick": ["quick-kcat", "quick-python", "quick-cluster"],
+    "quick": ["quick-kcat", "quick-python", "quick-cluster", "quick-groups"],
     "timed": ["failover"],
+    "groups": [*GROUPS, "librdkafka-groups"],
     "foreign": ["librdkafka", "rskafka"],
     "frameworks": ["streams", *TRANSACTIONS, "connect", "debezium"],
 }
@@ -200,6 +235,8 @@ ALIASES = {
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
     "transactions": list(TRANSACTIONS),
     "apache-transactions": list(CONTROLS),
+    "groups": list(GROUPS),
+    "apache-groups": list(GROUP_CONTROLS),
     "examples": ["policy-updates", "healthcare"],
 }
 

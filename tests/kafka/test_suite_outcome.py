@@ -21,6 +21,7 @@ RUNNERS = [
     "tests/kafka/run.py --part clients",
     "tests/kafka/run.py --part frameworks",
     "tests/kafka/run.py --part timed",
+    "tests/kafka/run.py --part groups",
     "tests/kafka/run.py --part foreign",
     "tests/console/run.py",
     "tests/scenarios/run.py",

@@ -124,6 +124,12 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::Python(&python::KAFKA, &["--part", "foreign"])],
     },
     Part {
+        name: "kafka-groups",
+        about: "Kafka clients and the tests of librdkafka with the consumer group protocol",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "groups"])],
+    },
+    Part {
         name: "python",
         about: "the Python package, its types and its guides",
         inputs: OF_APPS,

@@ -24,7 +24,7 @@ const PROCESSES_THREADS_MIN: usize = 5;
 const JOBS: usize = 2;
 
 /// The suites in Python, each with the package that selects it. The arguments leave out the checks
-/// that take minutes, and the Kafka clients that Debian does not package.
+/// that take minutes, and most Kafka clients that Debian does not package.
 const PYTHON: &[(&str, &PythonSuite, &[&str])] = &[
     ("tests", &python::KAFKA, &["--part", "quick"]),
     ("clients/python", &python::PACKAGE, &["--quick"]),

@@ -30,6 +30,10 @@ func main() {
 		produce(os.Args[2], os.Args[3:])
 	case "consume":
 		consume(os.Args[2], os.Args[3:])
+	case "member":
+		members(os.Args[2], os.Args[3], os.Args[4:])
+	case "tick":
+		tick(os.Args[2], os.Args[3], os.Args[4])
 	case "copy":
 		copyTopic(os.Args[2], os.Args[3])
 	default:
@@ -118,28 +122,33 @@ func consume(group string, topics []string) {
 	}
 }
 
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
+}
+
 func hold() {
-	exists := func() bool {
-		_, err := os.Stat("hold")
-		return err == nil
-	}
-	if exists() {
+	if exists("hold") {
 		fmt.Println("holding")
-		for exists() {
+		for exists("hold") {
 			time.Sleep(20 * time.Millisecond)
 		}
 	}
 }
 
 func copyTopic(name, id string) {
-	session, err := kgo.NewGroupTransactSession(withServers(
+	options := withServers(
 		kgo.TransactionalID(id),
 		kgo.ConsumerGroup(name),
 		kgo.ConsumeTopics(name+"-in"),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.SessionTimeout(6*time.Second),
-		kgo.HeartbeatInterval(500*time.Millisecond))...)
+		kgo.HeartbeatInterval(500*time.Millisecond))
+	if usesConsumerProtocol() {
+		options = append(options, kgo.ServerSideBalancer())
+	}
+	session, err := kgo.NewGroupTransactSession(options...)
 	check(err)
 	ctx := context.Background()
 	for {

@@ -35,6 +35,8 @@ public final class Main {
                 case "produce" -> produce(rest.get(0), rest.subList(1, rest.size()));
                 case "consume" -> consume(rest.get(0), rest.subList(1, rest.size()));
                 case "count" -> count(rest.get(0), rest.get(1));
+                case "member" -> new Member(rest.get(0), rest.get(2)).run(rest.get(1));
+                case "copy" -> Copy.run(rest.get(0), rest.get(1));
                 case "open" -> leaveOpen(rest.get(0), rest.get(1));
                 case "errors" -> BadInput.check();
                 case "denied" -> Denied.check();
@@ -137,7 +139,7 @@ public final class Main {
         }
     }
 
-    private static final class RebalanceLog implements ConsumerRebalanceListener {
+    static final class RebalanceLog implements ConsumerRebalanceListener {
         @Override
         public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
             System.err.println("revoked " + System.currentTimeMillis());

@@ -26,6 +26,11 @@ if "KAFKA_JWT_FILE" in os.environ:
         "sasl.mechanism": "OAUTHBEARER",
         "oauth_cb": lambda _: (Path(os.environ["KAFKA_JWT_FILE"]).read_text(), time.time() + 4),
     }
+# With the consumer protocol, the server sets the timers.
+if os.environ.get("KAFKA_PROTOCOL") == "consumer":
+    PROTOCOL = {"group.protocol": "consumer"}
+else:
+    PROTOCOL = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500}
 
 
 def now():
@@ -131,6 +136,30 @@ def commit(consumer):
         sys.stderr.write(f"failed {now()} {error}\n")
 
 
+def member(group, topic, name):
+    def report(kind, topic, partition, offset=-1):
+        sys.stdout.write(f"{time.time_ns() // 1000} {name} {kind} {topic}/{partition} {offset}\n")
+
+    def on_change(kind):
+        return lambda _, partitions: [report(kind, it.topic, it.partition) for it in partitions]
+
+    timers = {"auto.commit.interval.ms": 500, "reconnect.backoff.max.ms": 1000}
+    settings = {**SERVERS, **timers, "group.id": group, "client.id": name, "auto.offset.reset": "earliest"}
+    settings["group.protocol"] = os.environ.get("KAFKA_PROTOCOL", "classic")
+    if "KAFKA_INSTANCE" in os.environ:
+        settings["group.instance.id"] = os.environ["KAFKA_INSTANCE"]
+    consumer = Consumer(settings)
+    consumer.subscribe([topic], on_assign=on_change("assigned"), on_revoke=on_change("revoked"), on_lost=on_change("lost"))
+    sys.stderr.write("subscribed\n")
+    while not os.path.exists(f"{name}.stop"):
+        if (record := consumer.poll(0.1)) is None:
+            continue
+        if record.error():
+            raise KafkaException(record.error())
+        report("read", record.topic(), record.partition(), record.offset())
+    consumer.close()
+
+
 def transactional(id, settings=None):
     producer = Producer({**SERVERS, "transactional.id": id, "reconnect.backoff.max.ms": 1000, **(settings or {})})
     producer.init_transactions()
@@ -149,12 +178,16 @@ def begin(producer, topic, values):
 
 
 def copy(name, id):
+    def discard(_, revoked):
+        """The next owner reads the records that were polled before the revocation."""
+        indexes = {it.partition for it in revoked}
+        records[:] = [it for it in records if it.partition() not in indexes]
+
     producer = transactional(id)
-    timers = {"session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "reconnect.backoff.max.ms": 1000}
+    timers = {**PROTOCOL, "reconnect.backoff.max.ms": 1000}
     consumer = Consumer({**SERVERS, **timers, "group.id": name, "auto.offset.reset": "earliest", "enable.auto.commit": False})
-    # A revocation discards the records that were polled before it.
     records = []
-    consumer.subscribe([f"{name}-in"], on_revoke=lambda *_: records.clear())
+    consumer.subscribe([f"{name}-in"], on_revoke=discard)
     while True:
         records.clear()
         while len(records) < 500 and (record := consumer.poll(0 if records else 0.1)) is not None:
@@ -183,8 +216,9 @@ def copy(name, id):
             print(exception, file=sys.stderr)
             producer.abort_transaction()
             print("aborted")
-            for it in consumer.committed(consumer.assignment()):
-                consumer.seek(TopicPartition(it.topic, it.partition, max(it.offset, 0)))
+            firsts = {it.partition(): it.offset() for it in reversed(records)}
+            for partition, offset in firsts.items():
+                consumer.seek(TopicPartition(f"{name}-in", partition, offset))
 
 
 def abort(topic):
@@ -334,5 +368,5 @@ def denied():
 
 
 if __name__ == "__main__":
-    commands = (produce, consume, count, copy, abort, transactions, errors, denied)
+    commands = (produce, consume, member, count, copy, abort, transactions, errors, denied)
     {it.__name__: it for it in commands}[sys.argv[1]](*sys.argv[2:])
