@@ -48,7 +48,8 @@ timeout TOPIC           Lets three transactions time out, and commits a record a
 
 Times are milliseconds since 1970. If KAFKA_USER is set, a program logs in with KAFKA_PASSWORD by
 SASL PLAIN over TLS, and trusts the CA in the file KAFKA_CA. If KAFKA_JWT_FILE is set, confluent-kafka
-and Java log in by SASL OAUTHBEARER, and read that file again every few seconds.
+and Java log in by SASL OAUTHBEARER, and read that file again every few seconds. KAFKA_MECHANISM
+replaces PLAIN with SCRAM-SHA-256 or SCRAM-SHA-512. sarama and kafka-go log in only with those.
 """
 
 from dataclasses import dataclass
@@ -65,6 +66,7 @@ DEBIAN_PYTHON = "/usr/bin/python3"
 LOGIN_SETTINGS = {
     "KAFKA_USER": "sasl.username",
     "KAFKA_PASSWORD": "sasl.password",
+    "KAFKA_MECHANISM": "sasl.mechanism",
     "KAFKA_CERTIFICATE": "ssl.certificate.location",
     "KAFKA_KEY": "ssl.key.location",
 }
@@ -99,11 +101,12 @@ class Kcat:
         install.require("kcat", "-V")
 
     def command(self, node: Fixture, login: dict[str, str]) -> list[str]:
+        if "KAFKA_USER" in login:
+            login = {"KAFKA_MECHANISM": "PLAIN"} | login
         settings = [f"{LOGIN_SETTINGS[name]}={value}" for name, value in login.items()]
         if login:
             settings += [f"ssl.ca.location={node.environment['KAFKA_CA']}"]
-            sasl = ["security.protocol=SASL_SSL", "sasl.mechanism=PLAIN"]
-            settings += sasl if "KAFKA_USER" in login else ["security.protocol=SSL"]
+            settings += ["security.protocol=SASL_SSL" if "KAFKA_USER" in login else "security.protocol=SSL"]
         # Without -E, kcat exits when it has no connection, even if it has not tried all nodes yet.
         return ["kcat", "-E", "-b", node.servers, *(f"-X{it}" for it in settings)]
 

@@ -44,9 +44,12 @@ class Issuer:
         self.file.with_suffix(".new").replace(self.file)
 
 
-def later_logins(cluster: Cluster) -> float:
-    """At least this many logins were not the first of their connection, which starts with ApiVersions."""
-    signs = {'api="kafka_sasl_authenticate"': 1, 'api="kafka_api_versions"': -1}
+def later_logins(cluster: Cluster, messages: int = 1) -> float:
+    """At least this many logins were not the first of their connection, which starts with ApiVersions.
+
+    In each login, the client sends `messages` messages.
+    """
+    signs = {'api="kafka_sasl_authenticate"': 1 / messages, 'api="kafka_api_versions"': -1}
     total = 0.0
     for listeners in cluster.listeners.values():
         with urllib.request.urlopen(f"http://{listeners['metrics']}/metrics") as page:

@@ -41,6 +41,7 @@ import scenarios
 import oauth
 import odd_logs
 import real_schemas
+import scram
 import secure
 import serializers
 import streams
@@ -67,6 +68,9 @@ JAVA = [
 LOGIN = [secure.the_client_produces_and_consumes_with_the_least_rights]
 WITH_DENIALS = [*LOGIN, secure.a_wrong_token_and_missing_rights_raise_the_documented_exceptions]
 OAUTH = [oauth.a_producer_and_a_consumer_log_in_again_with_new_jwts]
+SCRAM = [scram.two_tokens_of_a_user_log_in_with_both_mechanisms]
+SCRAM_WITH_DENIALS = [*SCRAM, scram.a_wrong_password_and_missing_rights_raise_the_documented_exceptions]
+SCRAM_WITH_RENEWAL = [*SCRAM_WITH_DENIALS, scram.a_producer_logs_in_again_before_its_token_expires]
 VALIDATED = [
     serializers.records_pass_validation_and_an_incompatible_version_gets_409,
     serializers.quipu_and_the_serializers_read_each_others_records,
@@ -159,6 +163,14 @@ SUITES = {
     "secure-franz-go": Suite(clients.franz_go, LOGIN, secure.secure_cluster),
     "secure-oauth-confluent-kafka": Suite(clients.confluent, OAUTH, secure.secure_cluster),
     "secure-oauth-java": Suite(lambda: clients.java("4.3.0"), OAUTH, secure.secure_cluster),
+    "scram-kcat": Suite(clients.Kcat, SCRAM, secure.secure_cluster),
+    "scram-confluent-kafka": Suite(clients.confluent, SCRAM_WITH_RENEWAL, secure.secure_cluster),
+    "scram-kafka-python": Suite(clients.kafka_python, SCRAM_WITH_DENIALS, secure.secure_cluster),
+    "scram-kafkajs": Suite(clients.kafkajs, SCRAM, secure.secure_cluster),
+    "scram-java": Suite(lambda: clients.java("4.3.0"), SCRAM_WITH_RENEWAL, secure.secure_cluster),
+    "scram-franz-go": Suite(clients.franz_go, SCRAM, secure.secure_cluster),
+    "scram-sarama": Suite(clients.sarama, SCRAM, secure.secure_cluster),
+    "scram-kafka-go": Suite(clients.kafka_go, SCRAM, secure.secure_cluster),
     "serializers-python": Suite(
         serializers.python, [*WITH_ASSOCIATIONS, serializers.quipu_and_the_serializers_agree_on_keys_and_on_many_types]
     ),
@@ -231,6 +243,7 @@ ALIASES = {
     "quick": PARTS["quick"],
     "java": ["java-3", "java-4"],
     "odd-logs": ["odd-logs-quipu", "odd-logs-withdrawals", "odd-logs-apache"],
+    "scram": [name for name in SUITES if name.startswith("scram-")],
     "secure": [name for name in SUITES if name.startswith("secure-")],
     "serializers": [name for name in SUITES if name.startswith("serializers-")],
     "transactions": list(TRANSACTIONS),

@@ -30,12 +30,14 @@ def the_client_produces_and_consumes_with_the_least_rights(cluster: Cluster, cli
     until("the offset commits", lambda: cluster.committed("mailer") == len(expected))
 
 
-def a_wrong_token_and_missing_rights_raise_the_documented_exceptions(cluster: Cluster, client: Program) -> None:
+def a_wrong_token_and_missing_rights_raise_the_documented_exceptions(
+    cluster: Cluster, client: Program, mechanism: str = "PLAIN"
+) -> None:
     topics = ["hidden", "readable", "writable"]
     for topic in topics:
         publish(cluster, topic, [("permit-1", "paid")], "--create")
     login = cluster.token_login("limited", "subscribe:readable", "publish:writable", "join:errors")
-    cluster.run(client.command("denied"), **login)
+    cluster.run(client.command("denied"), KAFKA_MECHANISM=mechanism, **login)
     assert_equal([len(cluster.events(topic)) for topic in topics], [1, 1, 1])
 
 

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/sasl/plain"
 )
 
 var codecs = map[string]kgo.CompressionCodec{
@@ -56,8 +55,8 @@ func withServers(options ...kgo.Opt) []kgo.Opt {
 		check(err)
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM(ca)
-		login := plain.Auth{User: user, Pass: os.Getenv("KAFKA_PASSWORD")}
-		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}), kgo.SASL(login.AsMechanism()))
+		mechanism := login(user, os.Getenv("KAFKA_PASSWORD"))
+		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}), kgo.SASL(mechanism))
 	}
 	return options
 }

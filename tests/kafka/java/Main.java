@@ -65,12 +65,14 @@ public final class Main {
     }
 
     static Map<String, Object> login(String password) {
-        String module = "org.apache.kafka.common.security.plain.PlainLoginModule required username='%s' password='%s';";
+        String mechanism = System.getenv().getOrDefault("KAFKA_MECHANISM", "PLAIN");
+        String name = mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule";
+        String module = "org.apache.kafka.common.security." + name + " required username='%s' password='%s';";
         return Map.of(
                 "security.protocol", "SASL_SSL",
                 "ssl.truststore.type", "PEM",
                 "ssl.truststore.location", System.getenv("KAFKA_CA"),
-                "sasl.mechanism", "PLAIN",
+                "sasl.mechanism", mechanism,
                 "sasl.jaas.config", module.formatted(System.getenv("KAFKA_USER"), password));
     }
 

@@ -3,10 +3,10 @@
 const { readFileSync } = require('node:fs')
 const { CompressionTypes, Kafka, Partitioners, logLevel } = require('kafkajs')
 
-const { KAFKA_SERVERS, KAFKA_CA, KAFKA_USER, KAFKA_PASSWORD } = process.env
+const { KAFKA_SERVERS, KAFKA_CA, KAFKA_USER, KAFKA_PASSWORD, KAFKA_MECHANISM = 'PLAIN' } = process.env
 const login = KAFKA_USER && {
   ssl: { ca: [readFileSync(KAFKA_CA)] },
-  sasl: { mechanism: 'plain', username: KAFKA_USER, password: KAFKA_PASSWORD },
+  sasl: { mechanism: KAFKA_MECHANISM.toLowerCase(), username: KAFKA_USER, password: KAFKA_PASSWORD },
 }
 const kafka = new Kafka({
   brokers: KAFKA_SERVERS.split(','),

@@ -15,7 +15,7 @@ if "KAFKA_USER" in os.environ:
     SERVERS |= {
         "security.protocol": "SASL_SSL",
         "ssl.ca.location": os.environ["KAFKA_CA"],
-        "sasl.mechanism": "PLAIN",
+        "sasl.mechanism": os.environ.get("KAFKA_MECHANISM", "PLAIN"),
         "sasl.username": os.environ["KAFKA_USER"],
         "sasl.password": os.environ["KAFKA_PASSWORD"],
     }

@@ -14,7 +14,7 @@ if "KAFKA_USER" in os.environ:
     SERVERS |= {
         "security_protocol": "SASL_SSL",
         "ssl_cafile": os.environ["KAFKA_CA"],
-        "sasl_mechanism": "PLAIN",
+        "sasl_mechanism": os.environ.get("KAFKA_MECHANISM", "PLAIN"),
         "sasl_plain_username": os.environ["KAFKA_USER"],
         "sasl_plain_password": os.environ["KAFKA_PASSWORD"],
     }

@@ -43,7 +43,7 @@ func check(err error) {
 }
 
 func produce(topic, codec, input string) {
-	config := sarama.NewConfig()
+	config := newConfig()
 	check(config.Producer.Compression.UnmarshalText([]byte(codec)))
 	config.Producer.Idempotent, config.Producer.Return.Successes = true, true
 	config.Producer.RequiredAcks, config.Net.MaxOpenRequests = sarama.WaitForAll, 1
@@ -63,7 +63,7 @@ func produce(topic, codec, input string) {
 }
 
 func consume(name string, topics []string) {
-	config := sarama.NewConfig()
+	config := newConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Group.Heartbeat.Interval = 500 * time.Millisecond
 	if os.Getenv("KAFKA_READ_COMMITTED") != "" {
@@ -101,7 +101,7 @@ func (printer) ConsumeClaim(session sarama.ConsumerGroupSession, claim sarama.Co
 }
 
 func administer() {
-	admin, codec := must(sarama.NewClusterAdmin(servers, sarama.NewConfig())), "zstd"
+	admin, codec := must(sarama.NewClusterAdmin(servers, newConfig())), "zstd"
 	settings := map[string]*string{"compression.type": &codec}
 	check(admin.CreateTopic("admin", &sarama.TopicDetail{NumPartitions: 1, ReplicationFactor: 3, ConfigEntries: settings}, false))
 	for _, it := range must(admin.DescribeConfig(sarama.ConfigResource{Type: sarama.TopicResource, Name: "admin"})) {
