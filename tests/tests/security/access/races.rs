@@ -41,7 +41,7 @@ async fn a_node_that_lags_or_has_a_wrong_clock_decides_like_the_others() -> Resu
 
 /// Makes a node apply the next change of the metadata late, but within the second for which a
 /// request waits for current metadata.
-async fn lag(site: &Site, node: usize) -> Result<()> {
+pub(super) async fn lag(site: &Site, node: usize) -> Result<()> {
     let address = site.secured.cluster.nodes()[node - 1].metrics_address();
     failpoints::arm(address, "metadata.apply.before=1*sleep(400)").await
 }

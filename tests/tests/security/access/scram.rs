@@ -13,8 +13,10 @@ use quipu_runtime::free_ports;
 use quipu_testkit::{KafkaConnection, metrics};
 
 use super::kafka::connect;
+use super::races::lag;
 use super::{Site, requests, texts};
 use crate::kafka::requests::{fetch, fetch_request};
+use crate::security::secured::{Secured, best_of_three};
 
 const SHA_256: &str = "SCRAM-SHA-256";
 const SHA_512: &str = "SCRAM-SHA-512";
@@ -64,6 +66,36 @@ async fn without_access_control_a_token_logs_in_and_no_rule_applies() -> Result<
     let mut kafka = session(&site, SHA_512, &site.token(USER).await?).await?;
     ensure!(read(&mut kafka).await? == KafkaError::None);
     rejected_login(&site, USER, "wrong").await?;
+    site.end();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: it waits for nodes that lag"]
+async fn a_new_token_logs_in_on_a_node_that_lags() -> Result<()> {
+    let mut secured = Secured::prepare(3, &["tls.client=accept", "auth.client=require"]).await?;
+    let addresses = free_ports(3)?;
+    for (node, address) in (1..=3).zip(&addresses) {
+        secured.configure_tls(node);
+        secured.cluster.node(node).set_flag(&format!("listeners.kafka={address}"));
+    }
+    secured.cluster.start_all()?;
+    secured.wait_healthy().await?;
+    let site = Site::of(secured).await?;
+    site.set_rules(USER, &[], &[]).await?;
+
+    // At least one of the two nodes is not the controller, and can lag.
+    for (creating, lagging) in [(1, 2), (2, 1)] {
+        let admin = site.as_admin(creating).await?;
+        best_of_three(async |_| {
+            lag(&site, lagging).await?;
+            let token = admin.call(requests::new_token(USER)).await?.secret;
+            let mut kafka = KafkaConnection::connect(addresses[lagging - 1]).await?;
+            log_in(&mut kafka, SHA_256, &token).await?;
+            Ok(())
+        })
+        .await?;
+    }
     site.end();
     Ok(())
 }

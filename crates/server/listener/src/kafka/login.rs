@@ -225,7 +225,8 @@ impl<'a> Login<'a> {
             ..self.presented()
         };
 
-        self.caller = Box::pin(self.gate.authenticate(presented)).await?;
+        let caller = Box::pin(self.gate.authenticate(presented)).await?;
+        self.caller = caller;
         self.step = Step::LoggedIn(mechanism);
         Ok(())
     }

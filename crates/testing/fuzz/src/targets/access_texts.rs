@@ -1,7 +1,8 @@
-//! Tokens, rules and the names in certificates.
+//! Tokens, SCRAM messages, rules and the names in certificates.
 
 use quipu_access::{
-    CertificateNames, Change, Directory, Names, Permission, Principal, Role, Rule, Token,
+    CertificateNames, Change, Directory, Names, Permission, Principal, Role, Rule, ScramChallenge,
+    ScramHash, Token,
 };
 use quipu_tls::Certificate;
 
@@ -14,8 +15,14 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
     let (Some(first), Some(second)) = (text(first), text(second)) else { return certificate };
     certificate
         .or(Verdict::when(Token::parse(first).is_some()))
+        .or(scram_exchange(first, second))
         .or(deny_wins(first, second))
         .or(mapped_names_have_a_prefix(first, second))
+}
+
+fn scram_exchange(first: &str, last: &str) -> Verdict {
+    let challenge = ScramChallenge::new(ScramHash::Sha256, first.as_bytes(), "SERVER");
+    Verdict::when(challenge.and_then(|challenge| challenge.finish(last.as_bytes())).is_ok())
 }
 
 /// A rule that is both allowed and denied allows nothing.
@@ -49,8 +56,10 @@ fn mapped_names_have_a_prefix(mappings: &str, name: &str) -> Verdict {
 pub(crate) fn seeds() -> Vec<Seed> {
     let (_, token) = Token::generate(&[7; Token::RANDOM_BYTES]);
     let pair = |first: &str, second: &str| joined(&[first.as_bytes(), second.as_bytes()]);
+    let scram_final = format!("c=biws,r=abcSERVER,p={}=", "A".repeat(43));
     vec![
         ("ok-token", pair(token.expose(), "")),
+        ("ok-scram", pair("n,,n=fees,r=abc", &scram_final)),
         ("ok-prefix", pair("publish:court.*", "publish:court.case")),
         ("ok-user", pair("join:{user}-*", "join:fees-a")),
         ("ok-mapping", pair("cn:(.+) -> corp/$1", "admin")),
