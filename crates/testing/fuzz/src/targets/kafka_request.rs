@@ -61,6 +61,11 @@ pub(crate) fn seeds() -> Vec<Seed> {
         },
         "sync-group": sync_group(),
         "describe-groups": DescribeGroupsRequest { groups: vec![group()], ..Default::default() },
+        "consumer-group-heartbeat": consumer_group_heartbeat(),
+        "consumer-group-describe": ConsumerGroupDescribeRequest {
+            group_ids: vec![group()],
+            include_authorized_operations: false,
+        },
         "list-groups": ListGroupsRequest {
             states_filter: vec!["Stable".into()],
             types_filter: vec!["classic".into()],
@@ -226,6 +231,19 @@ fn sync_group() -> SyncGroupRequest {
         member_id: member(),
         protocol_name: Some("range".into()),
         assignments: vec![assignment],
+        ..Default::default()
+    }
+}
+
+fn consumer_group_heartbeat() -> ConsumerGroupHeartbeatRequest {
+    let owned = HeartbeatTopicPartitions { topic_id: Uuid::max(), partitions: vec![0] };
+    ConsumerGroupHeartbeatRequest {
+        group_id: group(),
+        member_id: member(),
+        member_epoch: 1,
+        subscribed_topic_names: Some(vec![topic()]),
+        subscribed_topic_regex: Some("f.*".into()),
+        topic_partitions: Some(vec![owned]),
         ..Default::default()
     }
 }
