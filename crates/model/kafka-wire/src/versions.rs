@@ -98,6 +98,7 @@ apis! {
     OffsetFetch = 9, "kafka_offset_fetch", versions 1..=9, flexible 6, errors [
         UnknownTopicOrPartition, CoordinatorLoadInProgress, NotCoordinator, InvalidGroupId,
         UnknownMemberId, TopicAuthorizationFailed, GroupAuthorizationFailed, UnstableOffsetCommit,
+        StaleMemberEpoch,
     ];
     FindCoordinator = 10, "kafka_find_coordinator", versions 0..=6, flexible 3, errors [
         CoordinatorNotAvailable, InvalidGroupId, GroupAuthorizationFailed, InvalidRequest,

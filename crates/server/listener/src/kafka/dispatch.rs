@@ -289,6 +289,12 @@ impl<'a> Session<'a> {
             Request::SyncGroup(request) => groups::sync_group(call, request).await.into(),
             Request::Heartbeat(request) => groups::heartbeat(call, request).await.into(),
             Request::LeaveGroup(request) => groups::leave_group(call, request).await.into(),
+            Request::ConsumerGroupHeartbeat(request) => {
+                groups::consumer_group_heartbeat(call, request).await.into()
+            }
+            Request::ConsumerGroupDescribe(request) => {
+                groups::consumer_group_describe(call, request).await.into()
+            }
             Request::OffsetCommit(request) => groups::offset_commit(call, request).await.into(),
             Request::OffsetFetch(request) => groups::offset_fetch(call, request).await.into(),
             Request::DescribeGroups(request) => groups::describe_groups(call, request).await.into(),
@@ -317,6 +323,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::LeaveGroup(request) => request.members.len(),
         Request::OffsetFetch(request) => request.groups.len(),
         Request::DescribeGroups(request) => request.groups.len(),
+        Request::ConsumerGroupDescribe(request) => request.group_ids.len(),
         Request::DeleteGroups(request) => request.groups_names.len(),
         Request::DescribeTransactions(request) => request.transactional_ids.len(),
         Request::DescribeProducers(request) => {
@@ -349,6 +356,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         | Request::JoinGroup(_)
         | Request::SyncGroup(_)
         | Request::Heartbeat(_)
+        | Request::ConsumerGroupHeartbeat(_)
         | Request::OffsetCommit(_)
         | Request::OffsetDelete(_)
         | Request::ListGroups(_) => 0,

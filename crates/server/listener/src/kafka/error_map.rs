@@ -140,12 +140,14 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidReplication => &[K::InvalidReplicationFactor],
         E::InvalidPlacement => &[K::InvalidReplicaAssignment],
         E::InvalidConfig | E::QueueConflict => &[K::InvalidConfig],
-        E::InvalidGroup => &[K::InvalidGroupId],
+        E::InvalidGroup => &[K::InvalidGroupId, K::InvalidRequest],
+        // The member joins again. `GroupIdNotFound` would be fatal.
+        E::UnknownGroup if api == ApiKey::ConsumerGroupHeartbeat => &[K::UnknownMemberId],
         E::UnknownGroup => &[K::GroupIdNotFound],
         E::GroupNotEmpty => &[K::NonEmptyGroup],
         E::GroupFull => &[K::GroupMaxSizeReached],
         E::UnknownMember => &[K::UnknownMemberId],
-        E::StaleMemberEpoch => &[K::IllegalGeneration],
+        E::StaleMemberEpoch => &[K::IllegalGeneration, K::FencedMemberEpoch],
         E::InstanceInUse => &[K::FencedInstanceId],
         E::InvalidCommit => &[K::OffsetMetadataTooLarge],
         // Codes below 2000 are the client's fault.
@@ -170,6 +172,8 @@ const fn retriable(api: ApiKey) -> &'static [KafkaError] {
         A::JoinGroup
         | A::SyncGroup
         | A::Heartbeat
+        | A::ConsumerGroupHeartbeat
+        | A::ConsumerGroupDescribe
         | A::LeaveGroup
         | A::OffsetCommit
         | A::OffsetFetch
@@ -226,6 +230,8 @@ mod tests {
             (A::FindCoordinator, 6, E::ControllerUnavailable, 15),
             (A::InitProducerId, 5, E::ControllerUnavailable, 14),
             (A::Heartbeat, 4, E::LeadershipLost, 16),
+            (A::ConsumerGroupHeartbeat, 1, E::UnknownGroup, 25),
+            (A::ConsumerGroupHeartbeat, 1, E::GroupFull, 81),
             (A::OffsetCommit, 9, E::NotEnoughReplicas, 16),
             (A::CreateTopics, 7, E::ControllerUnavailable, 7),
             (A::CreatePartitions, 3, E::UnknownTopicId, 3),

@@ -33,6 +33,7 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::JoinGroup
         | A::SyncGroup
         | A::Heartbeat
+        | A::ConsumerGroupHeartbeat
         | A::LeaveGroup
         | A::OffsetCommit
         | A::OffsetFetch
@@ -61,6 +62,7 @@ fn usage(api: ApiKey, bytes: usize) -> Option<Usage> {
         | A::ListPartitionReassignments
         | A::ListGroups
         | A::DescribeGroups
+        | A::ConsumerGroupDescribe
         | A::DeleteGroups
         | A::OffsetDelete => Some(Usage::Other),
     }
@@ -114,6 +116,7 @@ pub(super) fn with_throttle_time(caller: &Caller, api: ApiKey, mut response: Res
             OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions
             DescribeProducers DescribeAcls ElectLeaders ListPartitionReassignments UnregisterBroker
             DescribeCluster ListGroups DescribeGroups DeleteGroups OffsetDelete DescribeTransactions
+            ConsumerGroupDescribe
         }
     }
     response

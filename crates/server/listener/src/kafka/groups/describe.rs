@@ -1,10 +1,11 @@
-//! ListGroups and DescribeGroups. Native groups appear as classic groups of consumers, so that Kafka
-//! tools show their members and their lag.
+//! ListGroups and DescribeGroups. Unlike in Kafka, DescribeGroups also describes groups of the type
+//! `consumer`, so that older tools show their members and their lag.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quipu_groups::classic::{Description, Phase};
+use quipu_groups::{GroupState, GroupSummary};
 use quipu_kafka_wire::api::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     ListGroupsRequest, ListGroupsResponse, ListedGroup,
@@ -14,8 +15,6 @@ use quipu_types::ErrorCode;
 use super::error_code;
 use crate::kafka::call::{Call, run_concurrently};
 
-/// The type of every group (KIP-848). Tools choose their further requests by it.
-const GROUP_TYPE: &str = "classic";
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";
 
@@ -30,22 +29,33 @@ pub(in crate::kafka) fn list_groups(
 
     let states = Filter::new(&request.states_filter);
     let types = Filter::new(&request.types_filter);
-    let (mut groups, _) = match call.caller.list_groups() {
+    let (groups, _) = match call.caller.list_groups() {
         Ok(listed) => listed,
         Err(error) => {
             let error_code = call.record_error(&error);
             return ListGroupsResponse { error_code, ..Default::default() };
         }
     };
-    groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state_name(group.phase)));
 
-    let groups = groups.into_iter().map(|group| ListedGroup {
+    let groups = groups
+        .into_iter()
+        .map(encode_summary)
+        .filter(|group| types.accepts(&group.group_type) && states.accepts(&group.group_state));
+    ListGroupsResponse { groups: groups.collect(), ..Default::default() }
+}
+
+fn encode_summary(group: GroupSummary) -> ListedGroup {
+    let (group_type, group_state) = if group.is_classic {
+        ("classic", phase_name(group.phase))
+    } else {
+        ("consumer", state_name(group.state))
+    };
+    ListedGroup {
         group_id: group.name.into(),
         protocol_type: group.protocol_type,
-        group_state: state_name(group.phase).to_owned(),
-        group_type: GROUP_TYPE.to_owned(),
-    });
-    ListGroupsResponse { groups: groups.collect(), ..Default::default() }
+        group_state: group_state.to_owned(),
+        group_type: group_type.to_owned(),
+    }
 }
 
 /// A set of names that are compared without regard to case. An empty set accepts every name.
@@ -61,17 +71,19 @@ impl Filter {
     }
 }
 
-/// Handles DescribeGroups. A group that is named twice is described once, so that a small request
+/// The groups to describe. A group that is named twice is described once, so that a small request
 /// cannot cause a huge response.
+pub(super) fn distinct(mut names: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(name.clone()));
+    names
+}
+
 pub(in crate::kafka) async fn describe_groups(
     call: &Call<'_>,
     request: DescribeGroupsRequest,
 ) -> DescribeGroupsResponse {
-    let mut seen = BTreeSet::new();
-    let mut names = request.groups;
-    names.retain(|name| seen.insert(name.clone()));
-
-    let groups = names.into_iter().map(async |group_id| {
+    let groups = distinct(request.groups).into_iter().map(async |group_id| {
         let group = match call.caller.describe_as_classic(&group_id).await {
             Ok(Some(group)) => encode_group(group),
             Ok(None) => DescribedGroup { group_state: DEAD.to_owned(), ..Default::default() },
@@ -98,7 +110,7 @@ fn encode_group(group: Description) -> DescribedGroup {
     });
 
     DescribedGroup {
-        group_state: state_name(group.phase).to_owned(),
+        group_state: phase_name(group.phase).to_owned(),
         protocol_type: group.protocol_type,
         protocol_data: if is_stable { group.protocol } else { String::new() },
         members: members.collect(),
@@ -106,7 +118,17 @@ fn encode_group(group: Description) -> DescribedGroup {
     }
 }
 
-const fn state_name(phase: Phase) -> &'static str {
+/// The state of a group of the type `consumer`.
+pub(super) const fn state_name(state: GroupState) -> &'static str {
+    match state {
+        GroupState::Empty => "Empty",
+        GroupState::Reconciling => "Reconciling",
+        GroupState::Stable => "Stable",
+    }
+}
+
+/// The state of a group of the type `classic`.
+const fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Empty => "Empty",
         Phase::Preparing => "PreparingRebalance",

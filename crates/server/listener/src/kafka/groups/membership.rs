@@ -99,7 +99,7 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
 
 /// A new member id. It starts with the instance id or the client id, so that operators recognize
 /// the member.
-fn generate_id(name: &str, rng: &mut Rng) -> MemberId {
+pub(super) fn generate_id(name: &str, rng: &mut Rng) -> MemberId {
     let allowed_chars = name.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
     let prefix: String =
         allowed_chars.take(limits::MEMBER_ID_BYTES_MAX - ID_SUFFIX_BYTES).collect();

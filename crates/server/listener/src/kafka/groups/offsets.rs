@@ -10,8 +10,8 @@ use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequest,
-    OffsetFetchRequestTopic, OffsetFetchResponse, OffsetFetchResponseGroup,
-    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+    OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchResponse,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponseTopic,
 };
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, PartitionId, TopicId};
@@ -140,13 +140,31 @@ pub(in crate::kafka) async fn offset_fetch(
     let mut seen = BTreeSet::new();
     for group in request.groups {
         let is_first = seen.insert(group.group_id.clone());
-        if is_first {
-            groups.push(
-                fetch_group(call, group.group_id, group.topics, require_stable, deadline).await,
-            );
+        if !is_first {
+            continue;
         }
+        let checked = check_member(call, &group).await;
+        let group_id = group.group_id;
+        groups.push(match checked {
+            Ok(()) => fetch_group(call, group_id, group.topics, require_stable, deadline).await,
+            Err(error_code) => {
+                OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code }
+            }
+        });
     }
     OffsetFetchResponse { groups, ..Default::default() }
+}
+
+/// Checks the member id and the member epoch of an OffsetFetch, if it has them (KIP-848).
+async fn check_member(call: &Call<'_>, group: &OffsetFetchRequestGroup) -> Result<(), KafkaError> {
+    let member = group.member_id.as_deref().unwrap_or_default();
+    if member.is_empty() || group.member_epoch < 0 {
+        return Ok(());
+    }
+    call.caller
+        .check_kafka_member(&group.group_id, member, group.member_epoch)
+        .await
+        .map_err(|error| error_code(call, &error))
 }
 
 /// The positions of a group in the given partitions, or all its positions. With `require_stable`, a
