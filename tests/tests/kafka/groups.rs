@@ -4,6 +4,7 @@
 mod consumer;
 mod delete;
 pub(super) mod failover;
+mod heartbeats;
 mod membership;
 mod native;
 mod offsets;

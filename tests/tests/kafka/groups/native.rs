@@ -65,7 +65,7 @@ async fn the_positions_of_kafka_consumers_change_only_if_they_are_fenced() -> Re
 }
 
 #[tokio::test]
-async fn kafka_and_quipu_consumers_share_positions_but_never_a_group() -> Result<()> {
+async fn classic_and_quipu_consumers_share_positions_but_never_a_group() -> Result<()> {
     let (node, client) = node().await?;
     let mut kafka = Consumer::alone(&node).await?;
     ensure!(kafka.commit(4).await? == KafkaError::None);

@@ -8,7 +8,9 @@ use quipu_kafka_wire::api::*;
 use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
 use quipu_proto::v1;
 use quipu_runtime::free_ports;
-use quipu_testkit::{KafkaConnection, TransactionRequest, TransactionalProducer, read_all};
+use quipu_testkit::{
+    GroupMember, KafkaConnection, TransactionRequest, TransactionalProducer, read_all,
+};
 
 use super::connection::{denied, denied_unnamed};
 use super::{EVENT, Site, requests};
@@ -33,6 +35,8 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         a_producer_id_works_only_for_the_principal_that_received_it
         a_transaction_needs_rights_on_its_id_topics_and_groups
         only_its_principal_acts_as_a_member_on_both_ports
+        only_its_principal_acts_as_a_member_of_the_consumer_protocol
+        a_heartbeat_subscribes_only_to_permitted_topics
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
         a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
     }
@@ -173,6 +177,13 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
         }
         ApiKey::Heartbeat => {
             denied(HeartbeatRequest { group_id, ..<_>::default() }.into(), ON_GROUP)
+        }
+        ApiKey::ConsumerGroupHeartbeat => {
+            denied(GroupMember::new(GROUP, "member", &[TOPIC]).full().into(), ON_GROUP)
+        }
+        ApiKey::ConsumerGroupDescribe => {
+            let group_ids = vec![group_id];
+            denied(ConsumerGroupDescribeRequest { group_ids, ..<_>::default() }.into(), ON_GROUP)
         }
         ApiKey::LeaveGroup => {
             denied(LeaveGroupRequest { group_id, ..<_>::default() }.into(), ON_GROUP)
@@ -390,10 +401,13 @@ async fn a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports(
         OffsetFetchRequestGroup { group_id: "shared".into(), topics: None, ..<_>::default() };
     let positions = OffsetFetchRequest { groups: vec![group], ..<_>::default() };
     let members = DescribeGroupsRequest { groups: vec!["shared".into()], ..<_>::default() };
+    let consumers =
+        ConsumerGroupDescribeRequest { group_ids: vec!["shared".into()], ..<_>::default() };
     for text in [
         format!("{:?}", viewer.call(requests::describe_group("shared")).await?),
         format!("{:?}", kafka.call(8, positions).await?),
         format!("{:?}", kafka.call(5, members).await?),
+        format!("{:?}", kafka.call(1, consumers).await?),
     ] {
         ensure!(text.contains("court.open") && !text.contains("court.sealed"), "{text}");
     }
@@ -450,5 +464,54 @@ async fn only_its_principal_acts_as_a_member_on_both_ports(site: &Site) -> Resul
     ensure!(ana.call(3, sync).await?.error_code == KafkaError::None);
     site.set_rules("mal", &["join:team.*", "reset:team.*"], &[]).await?;
     ensure!(mal.call(2, leave).await?.error_code == KafkaError::None);
+    Ok(())
+}
+
+async fn only_its_principal_acts_as_a_member_of_the_consumer_protocol(site: &Site) -> Result<()> {
+    let user = async |name| {
+        site.set_rules(name, &["join:crew", "subscribe:secrets"], &[]).await?;
+        log_in(site, name, &site.token(name).await?).await
+    };
+    let mut owner = user("ida").await?;
+    let mut other = user("eve").await?;
+    let mut member = GroupMember::new("crew", "first", &[TOPIC]);
+    member.instance = Some("red".to_owned());
+    let join = member.full();
+    ensure!(member.beat(&mut owner).await?.error_code == KafkaError::None);
+
+    let replace = ConsumerGroupHeartbeatRequest { member_id: "second".into(), ..join.clone() };
+    let red = MemberIdentity { group_instance_id: member.instance.clone(), ..<_>::default() };
+    let remove =
+        LeaveGroupRequest { group_id: "crew".into(), members: vec![red], ..<_>::default() };
+    let codes = [
+        other.attempt(&join).await?,
+        other.attempt(&replace).await?,
+        other.attempt(&member.brief()).await?,
+        other.attempt(&member.commit(&[(TOPIC, 0, 1)])).await?,
+        other.attempt(&member.leave()).await?,
+        other.call(5, remove).await?.members.pop().context("no member")?.error_code,
+    ];
+    ensure!(codes == [KafkaError::GroupAuthorizationFailed; 6], "{codes:?}");
+
+    let response = owner.call(1, member.brief()).await?;
+    ensure!(response.member_epoch == member.epoch, "{response:?}");
+    Ok(())
+}
+
+async fn a_heartbeat_subscribes_only_to_permitted_topics(site: &Site) -> Result<()> {
+    site.topic("seats").await?;
+    site.set_rules("usher", &["join:ushers", "subscribe:seats"], &[]).await?;
+    let mut kafka = log_in(site, "usher", &site.token("usher").await?).await?;
+    let mut member = GroupMember::new("ushers", "first", &[TOPIC]);
+    ensure!(kafka.transact(&member.full()).await? == KafkaError::TopicAuthorizationFailed);
+
+    member.topics.clear();
+    member.regex = Some("seats|secrets".to_owned());
+    let response = member.beat(&mut kafka).await?;
+    let seats = kafka.call(12, metadata_request(["seats"])).await?.topics[0].topic_id;
+    ensure!(member.assigned.iter().eq([&(seats, 0)]), "{response:?}");
+
+    member.topics.push(TOPIC.to_owned());
+    ensure!(kafka.attempt(&member.full()).await? == KafkaError::TopicAuthorizationFailed);
     Ok(())
 }
