@@ -17,7 +17,8 @@ of their names. The part `groups` tests `group.protocol=consumer` with our progr
 Some suites are in no part, and run only when they are named. `kafka-exporter` needs the program
 kafka_exporter on the PATH. `apache` runs the tests in known-failures/ against three nodes of Apache
 Kafka, and prints which of them pass there; for other tests, set TESTS and name `apache-librdkafka` or
-`apache-rskafka`. `apache-transactions` runs the suites of `transactions` there.
+`apache-rskafka`. `apache-transactions` runs the suites of `transactions` there. `bin-apache` runs
+Kafka's tools there, and `bin` runs them against both servers.
 """
 
 import argparse
@@ -26,6 +27,7 @@ import sys
 from typing import Callable, NamedTuple
 
 import admin_tools
+import bin_tools
 import clients
 import comparison
 import compatibility
@@ -153,6 +155,8 @@ SUITES = {
         odd_logs.all_clients, [odd_logs.every_client_reads_the_same_records_from_apache_kafka], odd_logs.apache_kafka
     ),
     "admin-tools": Suite(foreign_build.apache_kafka, admin_tools.TESTS, secure.secure_cluster),
+    "bin-quipu": Suite(bin_tools.tools, bin_tools.TESTS),
+    "bin-apache": Suite(bin_tools.tools, bin_tools.ROW_TESTS, bin_tools.apache_kafka),
     "comparison": Suite(comparison.tools, [comparison.settings_and_limits_differ_from_apache_kafka_only_as_listed], Node),
     "secure-kcat": Suite(clients.Kcat, LOGIN, secure.secure_cluster),
     "secure-confluent-kafka": Suite(clients.confluent, WITH_DENIALS, secure.secure_cluster),
@@ -227,7 +231,7 @@ SUITES = {
     ),
 }
 # The controls test Apache Kafka and not Quipu, and no registry has kafka_exporter.
-IN_NO_PART = ["apache-librdkafka", "apache-librdkafka-groups", "apache-rskafka", *CONTROLS, *GROUP_CONTROLS, "kafka-exporter"]
+IN_NO_PART = ["bin-apache", "apache-librdkafka", "apache-librdkafka-groups", "apache-rskafka", *CONTROLS, *GROUP_CONTROLS, "kafka-exporter"]
 PARTS = {
     "quick": ["quick-kcat", "quick-python", "quick-cluster", "quick-groups"],
     "timed": ["failover"],
@@ -241,6 +245,7 @@ ALIASES = {
     "foreign": PARTS["foreign"],
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
     "quick": PARTS["quick"],
+    "bin": ["bin-quipu", "bin-apache"],
     "java": ["java-3", "java-4"],
     "odd-logs": ["odd-logs-quipu", "odd-logs-withdrawals", "odd-logs-apache"],
     "scram": [name for name in SUITES if name.startswith("scram-")],
