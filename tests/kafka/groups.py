@@ -217,6 +217,8 @@ def classic_members_are_replaced_one_at_a_time_and_back(cluster: Fixture, progra
             until("the subscription", lambda: new.assert_running() or "subscribed\n" in new.read("err"))
             # No client reports that it waits. This is enough time for a rejected join and a retry.
             time.sleep(2)
+            if isinstance(cluster, Cluster):
+                until("a waiting member", lambda: cluster.query("group", "describe", group.name)["waiting"])
             old.leave()
             group.wait_for_reads()
         group.settle()
