@@ -70,6 +70,8 @@ pub(crate) enum Route {
 pub(crate) struct Kafka {
     nodes: Vec<SocketAddr>,
     pub(crate) patience: Patience,
+    /// Whether the first attempt of the last call failed.
+    pub(crate) has_retried: bool,
     /// Whether an attempt of the last call got no response, and so may still arrive.
     pub(crate) has_stray_copy: bool,
     connections: HashMap<Route, KafkaConnection>,
@@ -84,6 +86,7 @@ impl Kafka {
         Self {
             nodes: nodes.to_vec(),
             patience,
+            has_retried: false,
             has_stray_copy: false,
             connections,
             cursors,
@@ -197,6 +200,7 @@ impl Kafka {
         let attempt_wait = ATTEMPT_WAIT.with(self.patience);
         let retry_wait = RETRY_WAIT.with(self.patience);
         let deadline = Instant::now() + retry_wait;
+        self.has_retried = false;
         self.has_stray_copy = false;
         loop {
             let mut is_in_flight = false;
@@ -220,6 +224,7 @@ impl Kafka {
                 Ok(Err(error)) => format!("{error:#}"),
                 Err(late) => late.to_string(),
             };
+            self.has_retried = true;
             self.has_stray_copy |= is_in_flight;
             if Instant::now() > deadline {
                 bail!("{} for {route:?} still fails after {retry_wait:?}: {why}", R::API.name());

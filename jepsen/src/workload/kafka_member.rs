@@ -109,8 +109,8 @@ impl KafkaMember {
         self.renewed = sent;
 
         self.state.apply(&response);
-        // A lost response may have had an assignment, and a full heartbeat gets it again.
-        self.has_news = self.kafka.has_stray_copy || self.state.assigned != self.state.owned;
+        // The protocol requires a full heartbeat after an error.
+        self.has_news = self.kafka.has_retried || self.state.assigned != self.state.owned;
         let group_epoch = u64::try_from(self.state.epoch)?;
         self.recorded.known_epoch.store(group_epoch, Ordering::Relaxed);
         Ok(group_epoch)
