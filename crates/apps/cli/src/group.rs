@@ -111,6 +111,9 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if !group.last_change.is_empty() {
         output::note(&format!("last change: {} ({changed_at})", escaped(&group.last_change)));
     }
+    if let Some(waiting) = &group.waiting {
+        output::note(&format!("warning: {}", escaped(waiting)));
+    }
 
     print_members(global, group)?;
     print_lag(global, group)

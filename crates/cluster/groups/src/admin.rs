@@ -29,6 +29,7 @@ pub(crate) fn summary(name: &GroupName, group: &Group) -> GroupSummary {
         state: group.state(),
         phase: group.state().into(),
         protocol_type: consumer::PROTOCOL_TYPE.to_owned(),
+        is_classic: group.rebalances() == 0,
         members: group.members().count(),
         epoch: group.epoch().get(),
         positions: group.offsets().count(),
@@ -42,6 +43,7 @@ fn classic_summary(name: &GroupName, group: &classic::Group) -> GroupSummary {
         state: GroupState::from(group.phase()),
         phase: group.phase(),
         protocol_type: group.protocol_type().to_owned(),
+        is_classic: true,
         members: group.member_count(),
         epoch: u64::from(group.generation().get().unsigned_abs()),
         positions: 0,
@@ -125,6 +127,7 @@ impl Coordinator {
             assignor: group.assignor().name().to_owned(),
             last_change: group.last_change().to_owned(),
             changed_at: group.changed_at(),
+            waiting: self.waiting.describe(&name, self.node.clock.monotonic()),
             members: group
                 .members()
                 .map(|member| self.describe_member(&name, &group, member))
@@ -153,6 +156,12 @@ impl Coordinator {
             .assignment(member.id())
             .map(|assignment| (assignment.assigned, assignment.revoking))
             .unwrap_or_default();
+        let is_connected = if member.is_kafka() {
+            // Less than half of its session has passed since its last heartbeat.
+            !member.is_away() && silent < expires_in
+        } else {
+            session.is_some_and(|session| session.stream.is_some())
+        };
 
         DescribedMember {
             id: member.id().clone(),
@@ -163,7 +172,7 @@ impl Coordinator {
             patterns: member.patterns().to_vec(),
             assigned,
             revoking,
-            is_connected: session.is_some_and(|session| session.stream.is_some()),
+            is_connected,
             silent,
             expires_in,
         }

@@ -15,10 +15,12 @@ mod table;
 mod takeover;
 mod view;
 
-use quipu_group_state::{Group, GroupName, Refusal, classic};
+use futures::future::join_all;
+use quipu_group_state::{Group, GroupName, Member, Refusal, classic};
 use quipu_shard::Shard;
 use quipu_types::dead_letters;
 
+use crate::waiting::KafkaProtocol;
 use crate::{Coordinator, GroupError};
 
 pub use offsets::{ClassicCommit, ClassicPosition};
@@ -31,6 +33,9 @@ pub(crate) use storage::ShardStorage;
 pub(crate) use table::{Leadership, Table};
 pub(crate) use takeover::Takeovers;
 pub(crate) use view::ClassicView;
+
+/// How many members of one request are removed concurrently.
+const LEAVES_IN_FLIGHT: usize = 1_000;
 
 /// Parses the id that a client received when it joined.
 ///
@@ -56,8 +61,8 @@ impl Coordinator {
     /// If the future is dropped, the member stays in the group until its session expires.
     ///
     /// # Errors
-    /// A [`Rejection`], [`GroupError::OtherProtocol`] if the group has native members, or an error
-    /// if this node cannot coordinate the group at the moment.
+    /// A [`Rejection`], [`GroupError::OtherProtocol`] or [`GroupError::WaitsForProtocol`] if the
+    /// group has native members, or an error if this node cannot coordinate the group at the moment.
     pub async fn join_classic(&self, group: &str, join: Join) -> Result<Joined, GroupError> {
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
@@ -78,8 +83,16 @@ impl Coordinator {
             })?;
         }
 
+        let (client, host) = (join.client.clone(), join.host.clone());
         let is_native = || has_native_members(&shard, &group);
-        self.classic.join((leadership, &group), now, join, is_native)?.await
+        let joining = match self.classic.join((leadership, &group), now, join, is_native) {
+            Err(GroupError::OtherProtocol { .. }) if !has_only_quipu_members(&shard, &group) => {
+                return Err(self.defer_join(&group, KafkaProtocol::Classic, &client, &host).await);
+            }
+            joining => joining?,
+        };
+        self.waiting.end(&group, KafkaProtocol::Classic);
+        joining.await
     }
 
     /// Returns a member's assignment once the group's leader has sent it. Dropping the future does
@@ -112,32 +125,43 @@ impl Coordinator {
         })
     }
 
-    /// Removes members from a classic group. Returns one result per member, in order. A static
+    /// Removes Kafka clients from a group. Returns one result per member, in order. A static
     /// member may be named by its instance id and an empty member id.
     ///
     /// # Errors
     /// If this node does not coordinate the group.
-    pub fn leave_classic(
+    pub async fn leave_classic(
         &self,
         group: &str,
         members: &[MemberIds],
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
         let (group, shard) = self.coordinated(group)?;
-        let leadership = Leadership::of(&shard);
-        let now = self.node.clock.monotonic();
-
         let mut results = Vec::with_capacity(members.len());
-        for MemberIds { member, instance } in members {
-            let result =
-                self.classic.update((leadership, &group), |group| match instance.as_deref() {
-                    Some(instance) if member.is_empty() => {
-                        Ok(group.remove_instance(now, instance)?)
-                    }
-                    instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
-                });
-            results.push(result);
+        for chunk in members.chunks(LEAVES_IN_FLIGHT) {
+            let leaves: Vec<_> =
+                chunk.iter().map(|ids| self.remove_named(&shard, &group, ids)).collect();
+            results.extend(join_all(leaves).await);
         }
         Ok(results)
+    }
+
+    async fn remove_named(
+        &self,
+        shard: &Shard,
+        group: &GroupName,
+        ids: &MemberIds,
+    ) -> Result<(), GroupError> {
+        // Kafka's admin client removes the members of both protocols with this request.
+        if has_native_members(shard, group) {
+            return self.remove_kafka(shard, group, ids).await;
+        }
+
+        let MemberIds { member, instance } = ids;
+        let now = self.node.clock.monotonic();
+        self.classic.update((Leadership::of(shard), group), |group| match instance.as_deref() {
+            Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
+            instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
+        })
     }
 
     /// The hosts of the members, classic or native, that have this member id or this instance id.
@@ -162,10 +186,7 @@ impl Coordinator {
             {
                 hosts.push(named.host().to_owned());
             }
-            if instance.is_some()
-                && let Some(holder) =
-                    native.members().find(|other| other.instance().map(String::as_str) == instance)
-            {
+            if let Some(holder) = instance.and_then(|instance| native.holder(instance)) {
                 hosts.push(holder.host().to_owned());
             }
             hosts
@@ -174,7 +195,10 @@ impl Coordinator {
 
     /// The group's shard, if this node leads it and can reach a quorum. Without a quorum, another
     /// node may already coordinate the group and assign the same partitions.
-    fn coordinated_with_quorum(&self, group: &str) -> Result<(GroupName, Shard), GroupError> {
+    pub(crate) fn coordinated_with_quorum(
+        &self,
+        group: &str,
+    ) -> Result<(GroupName, Shard), GroupError> {
         let (group, shard) = self.coordinated(group)?;
         if !self.node.consensus.has_majority(shard.group()) {
             return Err(GroupError::NotCoordinator { leader: None });
@@ -190,6 +214,13 @@ pub(crate) fn check_empty(name: &GroupName, group: &classic::Group) -> Result<()
         0 => Ok(()),
         members => Err(Refusal::GroupNotEmpty { group: name.clone(), members }.into()),
     }
+}
+
+fn has_only_quipu_members(shard: &Shard, group: &GroupName) -> bool {
+    shard.groups().read(|groups| {
+        let Some(group) = groups.group(group) else { return false };
+        group.members().next().is_some() && !group.members().any(Member::is_kafka)
+    })
 }
 
 /// Whether the replicated state of a group has members.

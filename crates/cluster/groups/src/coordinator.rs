@@ -12,10 +12,12 @@ use quipu_shard::Shard;
 use quipu_types::{NodeId, ShardId};
 
 use crate::classic::{Table, Takeovers};
+use crate::heartbeat::Handovers;
 use crate::measured::Measurements;
 use crate::patterns::Patterns;
 use crate::session::Sessions;
 use crate::transactions::{Connections, Endings, orphans, participants};
+use crate::waiting::Waiting;
 use crate::worker::Inbox;
 use crate::{GroupError, LiveGroups, lag};
 
@@ -29,6 +31,12 @@ pub struct Coordinator {
     /// the topics exist.
     pub(crate) retention: Option<Duration>,
     pub(crate) sessions: Sessions,
+    /// The session timeout of Kafka clients that are native members. Unit: milliseconds.
+    pub(crate) kafka_session_ms: u32,
+    pub(crate) handovers: Handovers,
+    pub(crate) waiting: Waiting,
+    /// How long the latest change of members, or offset commit of a Kafka client, has taken.
+    pub(crate) write_time: Mutex<Duration>,
     pub(crate) classic: Table,
     pub(crate) takeovers: Takeovers,
     pub(crate) patterns: Patterns,
@@ -43,7 +51,7 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates the coordinator of a node. An unused group is deleted after `retention`, if given.
     #[must_use]
-    pub fn new(node: &Arc<Node>, retention: Option<Duration>) -> Arc<Self> {
+    pub fn new(node: &Arc<Node>, retention: Option<Duration>, kafka_session_ms: u32) -> Arc<Self> {
         node.on_call(calls::STANDINGS, lag::serve_lags);
         let connections = Arc::default();
         participants::serve_peers(node, Arc::clone(&connections));
@@ -53,6 +61,10 @@ impl Coordinator {
             node: Arc::clone(node),
             retention,
             sessions: Sessions::default(),
+            kafka_session_ms,
+            handovers: Handovers::default(),
+            waiting: Waiting::default(),
+            write_time: Mutex::default(),
             classic: Table::default(),
             takeovers: Takeovers::default(),
             patterns: Patterns::default(),
@@ -111,6 +123,10 @@ impl Coordinator {
         let mut shards =
             image.coordinator_shards.iter().filter_map(|shard| self.node.shards.get(*shard));
         shards.any(|shard| shard.group().leadership().is_some() && !shard.is_ready_leader())
+    }
+
+    pub(crate) fn record_write_time(&self, started_at: Duration) {
+        *self.write_time.lock() = self.node.clock.monotonic().saturating_sub(started_at);
     }
 
     pub(crate) fn inboxes(&self) -> MutexGuard<'_, BTreeMap<ShardId, Inbox>> {

@@ -15,6 +15,8 @@ pub struct GroupSummary {
     pub phase: Phase,
     /// The kind of group. It is `consumer` unless classic members chose another.
     pub protocol_type: String,
+    /// Whether it has classic members, or has never had native ones.
+    pub is_classic: bool,
     /// How many members it has.
     pub members: usize,
     /// Its epoch, or the generation of a classic group.
@@ -36,6 +38,8 @@ pub struct DescribedGroup {
     pub last_change: String,
     /// The time of the last change.
     pub changed_at: TimestampMs,
+    /// Which consumers cannot join because the members use Kafka's other protocol, if any.
+    pub waiting: Option<String>,
     /// Its members, in order.
     pub members: Vec<DescribedMember>,
     /// Every partition with an owner or a position, in order.
@@ -60,7 +64,7 @@ pub struct DescribedMember {
     pub assigned: Vec<PartitionId>,
     /// The partitions that it must release.
     pub revoking: Vec<PartitionId>,
-    /// Whether its stream is open or, for a classic member, whether its heartbeats arrive on time.
+    /// Whether its stream is open or, for a Kafka client, whether its heartbeats arrive on time.
     pub is_connected: bool,
     /// Time since its last heartbeat.
     pub silent: Option<Duration>,

@@ -38,6 +38,7 @@ impl ShardDuty for Coordinator {
         self.inboxes().remove(&shard);
         self.classic.close(shard);
         self.takeovers.remove(shard);
+        self.handovers.remove(shard);
         self.endings.close(shard);
         self.measurements.lock().shards.remove(&shard);
     }

@@ -103,8 +103,9 @@ pub enum GroupError {
     Classic(#[from] Rejection),
     /// Classic and native members cannot share a group.
     #[error(
-        "the members of consumer group {:?} are {members} clients, and Kafka and Quipu clients \
-         cannot share a group: stop those members first, or use another group",
+        "the members of consumer group {:?} are {members} clients, and Quipu clients cannot share \
+         a group with Kafka's classic protocol: set group.protocol=consumer in the Kafka clients, \
+         stop those members first, or use another group",
         group.as_str()
     )]
     #[op(InvalidGroup, effect = None, group)]
@@ -114,6 +115,22 @@ pub enum GroupError {
         /// The kind of its members: "Kafka" or "Quipu".
         members: &'static str,
     },
+    /// The group's members use the other of Kafka's two protocols.
+    #[error(
+        "the members of consumer group {:?} use group.protocol={protocol}: this consumer can join \
+         when all of them have left",
+        group.as_str()
+    )]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_LATER)]
+    WaitsForProtocol {
+        /// The group.
+        group: GroupName,
+        /// The protocol of its members: "classic" or "consumer".
+        protocol: &'static str,
+    },
+    /// The request of a Kafka client that is a native member was rejected.
+    #[error(transparent)]
+    Heartbeat(#[from] HeartbeatError),
     /// A position cannot be deleted while the group reads its topic.
     #[error("a member of the group subscribes to topic {topic}: stop it first")]
     #[op(GroupNotEmpty, effect = None)]
@@ -192,6 +209,39 @@ pub enum GroupError {
         /// The partition.
         partition: String,
     },
+}
+
+/// A rejected request of a Kafka client with `group.protocol=consumer`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
+pub enum HeartbeatError {
+    /// The request breaks a rule of the protocol.
+    #[error("{0}")]
+    #[op(Malformed)]
+    Invalid(&'static str),
+    /// The group's epoch does not fit into Kafka's protocol.
+    #[error("the group's epoch has reached Kafka's limit of 2147483647: use another group")]
+    #[op(Malformed)]
+    EpochOverflow,
+    /// No assignor has this name.
+    #[error("there is no assignor {0:?}: set group.remote.assignor to uniform or range")]
+    #[op(InvalidSubscription)]
+    UnknownAssignor(String),
+    /// The regular expression is invalid or too large.
+    #[error("{0}")]
+    #[op(InvalidSubscription)]
+    InvalidRegex(String),
+    /// The epoch of a heartbeat does not belong to the current membership.
+    #[error("the member does not have epoch {given}: release all partitions and join with epoch 0")]
+    #[op(StaleMemberEpoch)]
+    FencedEpoch {
+        /// The epoch of the request.
+        given: i32,
+    },
+    /// A request on positions has another epoch than the member.
+    #[error("the member has another epoch: retry after the next heartbeat")]
+    #[op(StaleMemberEpoch)]
+    StaleEpoch,
 }
 
 fn not_coordinator(leader: Option<NodeId>) -> String {

@@ -70,6 +70,9 @@ struct OverdueMember {
 
 impl Keeper {
     async fn tick(&mut self) {
+        self.shard
+            .groups()
+            .read(|groups| self.coordinator.handovers.prune(self.shard.id(), groups));
         if !self.shard.is_ready_leader() {
             self.coordinator.classic.clear(self.shard.id());
             if self.leader.is_some() {
@@ -119,6 +122,7 @@ impl Keeper {
             // the last refresh may have been resolved against an older metadata image.
             leader.refreshed_for = None;
             self.coordinator.classic.delete_unused(leadership);
+            self.coordinator.waiting.prune(now);
             self.renew_dead_letter_group().await;
             self.sweep().await;
         }
@@ -351,6 +355,7 @@ fn changes_of(
                 topics: member.topics().to_vec(),
                 patterns: member.patterns().to_vec(),
                 resolved: resolved.clone(),
+                kafka: None,
             };
             changes.push((name.clone(), Change::Subscribe(subscribed)));
         }

@@ -7,6 +7,7 @@
 //! lag (`meter`).
 //!
 //! Groups that use Kafka's classic protocol are replicated in another way; see [`classic`].
+//! Clients of Kafka's newer protocol are native members; see [`heartbeat`].
 //! The same leaders coordinate [`transactions`].
 //!
 //! - Must not know: sockets, protocols, how shards are opened.
@@ -23,6 +24,7 @@ mod coordinator;
 mod description;
 mod duty;
 mod error;
+pub mod heartbeat;
 mod keeper;
 mod lag;
 mod live;
@@ -34,6 +36,7 @@ mod patterns;
 mod session;
 mod subscription;
 pub mod transactions;
+mod waiting;
 mod worker;
 
 pub use admin::OnMembers;

@@ -10,8 +10,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use quipu_consensus::RaftGroupStatus;
 use quipu_group_state::{
-    Assignment, Assignor, Confirmation, GroupEpoch, GroupName, Join, Leave, LeaveReason, MemberId,
-    Refusal, Subscribed,
+    Assignment, Assignor, Confirmation, GroupEpoch, GroupName, Join, KafkaSubscription, Leave,
+    LeaveReason, MemberId, Refusal, Subscribed,
 };
 use quipu_metadata::Image;
 use quipu_node::error::RouteError;
@@ -201,12 +201,12 @@ impl Coordinator {
         let stream = self.next_stream();
 
         if command.epoch == 0 {
-            self.admit_member(&shard, &group, &member, &command.subscription).await?;
+            self.admit_member(&shard, &group, &member, &command.subscription, None).await?;
         } else {
             let is_known = shard.groups().read(|groups| {
                 // A member that left temporarily has dropped all its state and must rejoin as new.
                 let member = groups.group(&group).and_then(|group| group.member(&member));
-                member.is_some_and(|member| !member.is_away())
+                member.is_some_and(|member| !member.is_away() && !member.is_kafka())
             });
             if !is_known {
                 let member = command.member;
@@ -241,12 +241,13 @@ impl Coordinator {
         Ok(membership)
     }
 
-    async fn admit_member(
+    pub(crate) async fn admit_member(
         &self,
         shard: &Shard,
         group: &GroupName,
         member: &MemberId,
         subscription: &Subscription,
+        kafka: Option<KafkaSubscription>,
     ) -> Result<(), GroupError> {
         // A topic that this node learns of only after the join would be read from its beginning.
         let image = self.node.image();
@@ -257,26 +258,19 @@ impl Coordinator {
         }
 
         let resolved = self.resolve(&subscription.wanted).await?;
-        let holder = subscription.instance.as_ref().and_then(|instance| {
-            shard.groups().read(|groups| {
-                let holder = groups
-                    .group(group)?
-                    .members()
-                    .find(|other| other.instance() == Some(instance))?;
-                Some(holder.id().clone())
-            })
+        // The holder of the instance id may be replaced immediately unless its stream is open. A
+        // Kafka client has no stream, and holds the id until it leaves or expires.
+        let dead_holder = shard.groups().read(|groups| {
+            let holder = groups.group(group)?.holder(subscription.instance.as_ref()?)?;
+            let session = self.sessions.get(group, holder.id());
+            let is_live = holder.is_kafka() || session.is_some_and(|it| it.stream.is_some());
+            (!is_live).then(|| holder.id().clone())
         });
-        // The current holder of the instance id is alive if its stream is open. Otherwise it may be
-        // replaced immediately.
-        let is_live = |holder: &MemberId| {
-            let session = self.sessions.get(group, holder);
-            session.is_some_and(|session| session.stream.is_some())
-        };
 
         let join = Join {
             member: member.clone(),
             instance: subscription.instance.clone(),
-            replaces: holder.filter(|holder| !is_live(holder)),
+            replaces: dead_holder,
             client: subscription.client.clone(),
             host: subscription.host.clone(),
             topics: subscription.wanted.topics.clone(),
@@ -285,6 +279,7 @@ impl Coordinator {
             assignor: subscription.assignor,
             session_timeout_ms: subscription.session_timeout_ms,
             processing_timeout_ms: subscription.processing_timeout_ms,
+            kafka,
         };
 
         let _block = self.classic.block_joins((Leadership::of(shard), group), |classic| {
@@ -307,7 +302,10 @@ impl Coordinator {
     }
 
     /// Resolves a member's subscription to the topics that it currently matches.
-    async fn resolve(&self, wanted: &TopicSelection) -> Result<Vec<TopicId>, GroupError> {
+    pub(crate) async fn resolve(
+        &self,
+        wanted: &TopicSelection,
+    ) -> Result<Vec<TopicId>, GroupError> {
         let image = self.node.image();
         let patterns = &self.patterns;
         let matched = patterns.topics_throttled(&wanted.patterns, &image, &self.node.clock).await?;
@@ -418,7 +416,8 @@ impl Membership {
         }
 
         let TopicSelection { topics, patterns } = wanted;
-        let subscribed = Subscribed { member: self.member.clone(), topics, patterns, resolved };
+        let subscribed =
+            Subscribed { member: self.member.clone(), topics, patterns, resolved, kafka: None };
         self.coordinator.change_group(&self.shard, &self.group, Change::Subscribe(subscribed)).await
     }
 

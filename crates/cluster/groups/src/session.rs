@@ -52,7 +52,8 @@ pub(crate) struct CommitOrder {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SessionLimits {
     timeout: Duration,
-    is_static: bool,
+    /// Whether the member gets its whole session timeout without a stream.
+    outlives_stream: bool,
     /// How long the member may keep revoked partitions.
     release_timeout: Duration,
     /// If the member still holds revoked partitions: the group epoch of the earliest revocation.
@@ -112,8 +113,8 @@ impl SessionLimits {
         let ms = |ms: u32| Duration::from_millis(u64::from(ms));
         let timeout = ms(member.session_timeout_ms());
         let release_timeout = timeout.max(ms(member.processing_timeout_ms()));
-        let is_static = member.instance().is_some();
-        Self { timeout, is_static, release_timeout, revoked: group.revoked(member.id()) }
+        let outlives_stream = member.instance().is_some() || member.is_kafka();
+        Self { timeout, outlives_stream, release_timeout, revoked: group.revoked(member.id()) }
     }
 }
 
@@ -244,6 +245,16 @@ impl Sessions {
         false
     }
 
+    /// Records a heartbeat of a Kafka client, which has no stream.
+    pub(crate) fn extend(&self, group: &GroupName, member: &Member, now: Duration) {
+        let mut groups = self.lock();
+        let members = groups.entry(group.clone()).or_default();
+        let session = members.entry(member.id().clone()).or_default();
+        session.last_heartbeat = now;
+        session.timeout = Duration::from_millis(u64::from(member.session_timeout_ms()));
+        session.disconnected_at = None;
+    }
+
     /// Records that a stream ended. If the client closed the connection, `disconnected_at` is the
     /// time at which it did so, and the session expires at most [`RECONNECT_TIMEOUT`] later.
     /// Otherwise the session continues until it times out.
@@ -322,7 +333,7 @@ impl Sessions {
             let mut session = old_sessions.remove(&member).unwrap_or(fresh);
             session.update(limits, now, timers);
 
-            if !session.has_connected && !limits.is_static {
+            if !session.has_connected && !limits.outlives_stream {
                 if are_all_disconnected {
                     session.disconnected_at = None;
                 } else if session.disconnected_at.is_none() {
@@ -376,7 +387,7 @@ mod tests {
     /// A session of 45 s; handlers may take 60 s.
     fn limits(revoked: Option<u64>) -> SessionLimits {
         let revoked = revoked.map(GroupEpoch::new);
-        SessionLimits { timeout: at(45), is_static: false, release_timeout: at(60), revoked }
+        SessionLimits { timeout: at(45), outlives_stream: false, release_timeout: at(60), revoked }
     }
 
     #[test]
@@ -436,8 +447,9 @@ mod tests {
         let [other, fixed] = ["m-2", "m-3"].map(|id| MemberId::new(id).expect("valid"));
         let sessions = Sessions::default();
         let review = |now| {
-            let members = [&member, &other, &fixed]
-                .map(|id| (id.clone(), SessionLimits { is_static: *id == fixed, ..limits(None) }));
+            let members = [&member, &other, &fixed].map(|id| {
+                (id.clone(), SessionLimits { outlives_stream: *id == fixed, ..limits(None) })
+            });
             let timers = if now == 0 { Timers::Restart } else { Timers::Continue };
             sessions.review(&group, members.into_iter(), at(now), timers)
         };

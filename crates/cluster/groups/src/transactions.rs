@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_group_state::transactions::{Producer, TransactionCommand};
-use quipu_group_state::{Command, NewOffset, Outcome, Refusal};
+use quipu_group_state::{Command, Committer, NewOffset, Outcome, Refusal};
 use quipu_runtime::{Deadline, OnExit, TaskGroup};
 use quipu_shard::{ControlError, Shard};
 use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, TransactionResult};
@@ -310,6 +310,7 @@ impl Coordinator {
         sender: &Sender,
         group: &GroupName,
         shard: &Shard,
+        member: Option<Committer>,
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> (Command, Option<(connections::Key, ConnectionId)>) {
         let Sender { producer, epoch, .. } = *sender;
@@ -328,7 +329,7 @@ impl Coordinator {
             let staging = connections::Key::Staging { group: group.clone(), producer };
             connection = sender.connection.map(|connection| (staging, connection));
         }
-        (Command::Stage { group: group.clone(), key, epoch, member: None, offsets }, connection)
+        (Command::Stage { group: group.clone(), key, epoch, member, offsets }, connection)
     }
 
     /// Checks an id, and that the cluster is formed.

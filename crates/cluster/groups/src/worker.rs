@@ -187,7 +187,10 @@ async fn propose(
     changes: &[Change],
 ) -> Result<(), GroupError> {
     let command = build_command(coordinator, shard, group, changes).await?;
-    coordinator.propose_own(shard, &command).await.map(drop)
+    let started_at = coordinator.node.clock.monotonic();
+    coordinator.propose_own(shard, &command).await?;
+    coordinator.record_write_time(started_at);
+    Ok(())
 }
 
 async fn build_command(

@@ -130,7 +130,7 @@ pub enum Command {
         key: TransactionKey,
         /// The epoch of its producer.
         epoch: ProducerEpoch,
-        /// The member that has read the records, if it uses Quipu's own protocol.
+        /// The member that has read the records, unless it uses Kafka's classic protocol.
         member: Option<Committer>,
         /// The positions.
         #[serde(with = "by_topic::rows")]
@@ -165,6 +165,20 @@ pub struct Join {
     pub session_timeout_ms: u32,
     /// How long the member's handler may take. Unit: milliseconds.
     pub processing_timeout_ms: u32,
+    /// Set if the member is a Kafka client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaSubscription>,
+}
+
+/// A subscription as a Kafka client sent it, before it was limited to the topics that the client may
+/// read. It is stored because the client does not repeat it to a new coordinator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KafkaSubscription {
+    /// The topics that the client named.
+    pub topics: Vec<TopicName>,
+    /// Its regular expression, or empty if it has none.
+    pub regex: String,
 }
 
 /// A member that leaves.
@@ -207,6 +221,9 @@ pub struct Subscribed {
     pub patterns: Vec<String>,
     /// The topics that the names and patterns currently resolve to.
     pub resolved: Vec<TopicId>,
+    /// What a Kafka client has sent. `None` keeps the stored value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<KafkaSubscription>,
 }
 
 /// A topic according to the coordinator's metadata. Partitions are only ever added, so a count that

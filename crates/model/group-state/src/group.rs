@@ -103,6 +103,18 @@ impl Group {
         self.members.get(id)
     }
 
+    /// The member that holds an instance id.
+    #[must_use]
+    pub fn holder(&self, instance: &str) -> Option<&Member> {
+        self.members().find(|member| member.instance().is_some_and(|held| held == instance))
+    }
+
+    /// Whether the group has members, and all are Kafka clients. Those choose where they start in a
+    /// new partition by `auto.offset.reset`, which a stored position would override.
+    fn has_only_kafka_members(&self) -> bool {
+        !self.members.is_empty() && self.members().all(Member::is_kafka)
+    }
+
     /// The assignment strategy, which is the one that most members request.
     #[must_use]
     pub fn assignor(&self) -> Assignor {

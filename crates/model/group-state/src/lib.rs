@@ -6,7 +6,7 @@
 //! with its owner until the owner confirms its release. Two members therefore never own the same
 //! partition, and members whose partitions do not move are not interrupted.
 //!
-//! Groups of Kafka clients use another protocol, which is in [`classic`]. Transactional ids are
+//! Kafka's older protocol for groups is in [`classic`]. Transactional ids are
 //! stored with the groups, in [`transactions`].
 //!
 //! - Must not know: time, randomness, tasks, sockets, patterns. The time and the resolved topics
@@ -18,8 +18,9 @@
 //! - A position changes only when the partition's owner commits, or through a commit or reset while
 //!   the group has no members. It is deleted with its group or topic, or on request while no member
 //!   subscribes to its topic.
-//! - A transaction passes the same check when it *stages* a position. The group keeps a staged
-//!   position apart until it receives the result of the transaction.
+//! - A transaction passes the same check when it *stages* a position, but need not name a member if
+//!   the group has Kafka clients. The group keeps a staged position
+//!   apart until it receives the result of the transaction.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
 mod assignor;
@@ -37,8 +38,8 @@ mod row;
 pub mod transactions;
 
 pub use command::{
-    Answer, Assignor, Command, Committer, Confirmation, Join, Leave, LeaveReason, NewOffset,
-    Outcome, Subscribed, TopicPartitions, UndecodableCommand,
+    Answer, Assignor, Command, Committer, Confirmation, Join, KafkaSubscription, Leave,
+    LeaveReason, NewOffset, Outcome, Subscribed, TopicPartitions, UndecodableCommand,
 };
 pub use group::{Assignment, CommittedOffset, Group, GroupState, Owner};
 pub use groups::Groups;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quipu_types::{TopicId, TopicName};
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Assignor, Join, Subscribed};
+use crate::command::{Assignor, Join, KafkaSubscription, Subscribed};
 use crate::{GroupEpoch, MemberId};
 
 /// A member: the settings that it joined with, and its current subscription.
@@ -25,6 +25,8 @@ pub struct Member {
     joined: GroupEpoch,
     /// The member left temporarily, and its partitions are kept for it.
     pub(crate) is_away: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kafka: Option<KafkaSubscription>,
 }
 
 impl Member {
@@ -42,6 +44,7 @@ impl Member {
             processing_timeout_ms: join.processing_timeout_ms,
             joined,
             is_away: false,
+            kafka: join.kafka,
         }
     }
 
@@ -51,6 +54,9 @@ impl Member {
     pub(crate) fn subscribe(&mut self, subscription: Subscribed, is_metadata_stale: bool) {
         self.topics = subscription.topics;
         self.patterns = subscription.patterns;
+        if self.kafka.is_some() && subscription.kafka.is_some() {
+            self.kafka = subscription.kafka;
+        }
         if is_metadata_stale {
             let union: BTreeSet<TopicId> =
                 self.resolved.drain(..).chain(subscription.resolved).collect();
@@ -130,5 +136,17 @@ impl Member {
     #[must_use]
     pub const fn is_away(&self) -> bool {
         self.is_away
+    }
+
+    /// Whether it is a Kafka client.
+    #[must_use]
+    pub const fn is_kafka(&self) -> bool {
+        self.kafka.is_some()
+    }
+
+    /// The subscription that it sent, if it is a Kafka client.
+    #[must_use]
+    pub const fn kafka(&self) -> Option<&KafkaSubscription> {
+        self.kafka.as_ref()
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct GroupName(Arc<str>);
 
-/// A member's id: 1 to 300 characters from `A-Z a-z 0-9 . _ -`.
+/// A member's id: 1 to 300 characters from `A-Z a-z 0-9 . _ - + / =`. Kafka clients use Base64.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct MemberId(Arc<str>);
@@ -50,7 +50,7 @@ pub enum InvalidGroupName {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidMemberId {
     /// The id is empty.
-    #[error("it is empty; use 1 to {limit} of A-Z a-z 0-9 . _ -")]
+    #[error("it is empty; use 1 to {limit} of A-Z a-z 0-9 . _ - + / =")]
     Empty {
         /// The maximum length.
         limit: usize,
@@ -64,7 +64,7 @@ pub enum InvalidMemberId {
         limit: usize,
     },
     /// It contains a character that is not allowed.
-    #[error("it has {found:?} at byte {at}; use A-Z a-z 0-9 . _ -")]
+    #[error("it has {found:?} at byte {at}; use A-Z a-z 0-9 . _ - + / =")]
     Character {
         /// The byte offset.
         at: usize,
@@ -117,7 +117,7 @@ impl MemberId {
         if bytes > limit {
             return Err(InvalidMemberId::Length { bytes, limit });
         }
-        let is_allowed = |found: char| found.is_ascii_alphanumeric() || "._-".contains(found);
+        let is_allowed = |found: char| found.is_ascii_alphanumeric() || "._-+/=".contains(found);
         match id.char_indices().find(|(_, found)| !is_allowed(*found)) {
             Some((at, found)) => Err(InvalidMemberId::Character { at, found }),
             None => Ok(Self(id.into())),
@@ -210,11 +210,11 @@ mod tests {
             assert_eq!(group(name), Err(message.to_owned()));
         }
         let member = |id: &str| MemberId::new(id).map(drop).map_err(|error| error.to_string());
-        assert_eq!(member("sms-1_A.9"), Ok(()));
+        assert_eq!(member("sms-1_A.9+/="), Ok(()));
         for (id, message) in [
-            ("", "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ -"),
-            ("a b", "it has ' ' at byte 1; use A-Z a-z 0-9 . _ -"),
-            ("é", "it has 'é' at byte 0; use A-Z a-z 0-9 . _ -"),
+            ("", "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ - + / ="),
+            ("a b", "it has ' ' at byte 1; use A-Z a-z 0-9 . _ - + / ="),
+            ("é", "it has 'é' at byte 0; use A-Z a-z 0-9 . _ - + / ="),
             (&"x".repeat(301), "it has 301 bytes; at most 300 are allowed"),
         ] {
             assert_eq!(member(id), Err(message.to_owned()));

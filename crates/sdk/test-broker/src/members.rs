@@ -139,6 +139,7 @@ impl Members {
                         topics: member.topics().to_vec(),
                         patterns: member.patterns().to_vec(),
                         resolved,
+                        kafka: None,
                     });
                 }
             }
@@ -230,6 +231,7 @@ fn parse_join(topics: &Topics, member: &MemberId, subscription: v1::Subscription
         topics: names,
         patterns: subscription.patterns,
         assignor: if is_range { Assignor::Range } else { Assignor::Uniform },
+        kafka: None,
         session_timeout_ms: timeout_ms("session", session_ms, 45_000, 6_000..=1_800_000)?,
         processing_timeout_ms: timeout_ms(
             "processing",

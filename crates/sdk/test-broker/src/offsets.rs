@@ -197,6 +197,7 @@ pub(crate) fn describe(
         assignor: group.assignor().name().to_owned(),
         last_change: group.last_change().to_owned(),
         changed_at_ms: group.changed_at().get(),
+        waiting: String::new(),
         members: group.members().map(|it| describe_member(state, &name, it)).collect(),
         partitions: partition_ids
             .into_iter()

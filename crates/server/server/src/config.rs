@@ -167,6 +167,8 @@ pub struct KafkaConfig {
     pub default_partitions: u32,
     /// How long an empty group waits for more members before its first assignment.
     pub group_initial_delay: Duration,
+    /// The session timeout of consumers with `group.protocol=consumer`. Unit: milliseconds.
+    pub group_session_timeout_ms: u32,
 }
 
 /// The write-ahead log.

@@ -258,7 +258,11 @@ pub(crate) async fn start(
 fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -> Broker {
     let indexes = Indexes::new(node, IndexLocation::Dir(config.node.data_dir.join("index")));
     let queues = Queues::new(node, &indexes);
-    let groups = Coordinator::new(node, config.storage.group_retention);
+    let groups = Coordinator::new(
+        node,
+        config.storage.group_retention,
+        config.kafka.group_session_timeout_ms,
+    );
     let env = HostingEnv {
         opener: Arc::new(opener),
         retention_interval: config.storage.retention_interval,

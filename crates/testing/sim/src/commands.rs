@@ -154,6 +154,7 @@ fn join(rng: &mut Rng) -> Join {
         assignor: pick(rng, &[Assignor::Uniform, Assignor::Range]),
         session_timeout_ms: 45_000,
         processing_timeout_ms: 300_000,
+        kafka: None,
     }
 }
 

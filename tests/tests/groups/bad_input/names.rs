@@ -52,13 +52,13 @@ fn bad_groups() -> Vec<(&'static str, String, &'static str)> {
 
 fn bad_members() -> Vec<(&'static str, String, &'static str)> {
     vec![
-        ("no name", String::new(), "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ -"),
+        ("no name", String::new(), "it is empty; use 1 to 300 of A-Z a-z 0-9 . _ - + / ="),
         ("301 characters", "m".repeat(301), "it has 301 bytes; at most 300 are allowed"),
-        ("a blank", "a b".to_owned(), "it has ' ' at byte 1; use A-Z a-z 0-9 . _ -"),
-        ("an umlaut", "gebühr".to_owned(), "it has 'ü' at byte 3; use A-Z a-z 0-9 . _ -"),
-        ("a slash", "a/b".to_owned(), "it has '/' at byte 1; use A-Z a-z 0-9 . _ -"),
-        ("NUL", "m\0".to_owned(), "it has '\\0' at byte 1; use A-Z a-z 0-9 . _ -"),
-        ("a quote", "\"".to_owned(), "it has '\"' at byte 0; use A-Z a-z 0-9 . _ -"),
+        ("a blank", "a b".to_owned(), "it has ' ' at byte 1; use A-Z a-z 0-9 . _ - + / ="),
+        ("an umlaut", "gebühr".to_owned(), "it has 'ü' at byte 3; use A-Z a-z 0-9 . _ - + / ="),
+        ("a colon", "a:b".to_owned(), "it has ':' at byte 1; use A-Z a-z 0-9 . _ - + / ="),
+        ("NUL", "m\0".to_owned(), "it has '\\0' at byte 1; use A-Z a-z 0-9 . _ - + / ="),
+        ("a quote", "\"".to_owned(), "it has '\"' at byte 0; use A-Z a-z 0-9 . _ - + / ="),
     ]
 }
 

@@ -80,6 +80,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (parts::header(Some(("Groups", "/groups")), name, &command, buttons))
         (super::audit::tabs(viewer, &url, None).await)
         (parts::incomplete_notice(&summary))
+        @if let Some(waiting) = &group.waiting {
+            (Tone::Warning.notice(html! { (waiting) "." }))
+        }
         @if let Some(worst) = worst {
             @if let Some(delay) = transactions::as_cause(viewer, worst).await {
                 (Tone::Warning.notice(delay))

@@ -16,7 +16,8 @@ const DESCRIBES_IN_FLIGHT: usize = 16;
 pub const STUCK_AFTER_MS: u64 = quipu_types::limits::BEHIND_AFTER_MS;
 
 /// The kinds of findings of which there may be one for every group.
-pub const KINDS: [&str; 3] = ["position-above-end", "group-without-members", "group-stuck"];
+pub const KINDS: [&str; 4] =
+    ["group-protocols-mixed", "position-above-end", "group-without-members", "group-stuck"];
 
 /// A group at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +31,8 @@ pub struct GroupSample {
     pub committed: u128,
     /// The first position that is above the end of its partition.
     pub above_end: Option<AboveEnd>,
+    /// Describes the consumers that cannot join.
+    pub waiting: Option<String>,
 }
 
 /// A group's position that is above the end of its partition.
@@ -58,6 +61,7 @@ impl GroupSample {
             lag_ms: group.partitions.iter().filter_map(|partition| partition.lag_ms).max(),
             committed: group.partitions.iter().filter_map(|it| it.committed).map(u128::from).sum(),
             above_end: group.partitions.iter().find_map(AboveEnd::of),
+            waiting: group.waiting.clone(),
         }
     }
 }
@@ -121,6 +125,20 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             format!(
                 "stop its members, then choose where it continues: quipu group reset \
                  --topic {topic} --to start {} (or --to end)",
+                operand(name)
+            ),
+        ));
+    }
+
+    if let Some(waiting) = &now.waiting {
+        return Some(Finding::new(
+            Severity::Warning,
+            "group-protocols-mixed",
+            place,
+            waiting.clone(),
+            format!(
+                "give all its consumers the same group.protocol; quipu group describe {} lists \
+                 the members",
                 operand(name)
             ),
         ));

@@ -12,6 +12,7 @@ use quipu_types::{LeaderEpoch, PartitionId, Progress};
 
 use super::{Leadership, MemberIds, member_id};
 use crate::command::{decode_outcome, encode_in_term};
+use crate::error::HeartbeatError;
 use crate::lag::reader_lags;
 use crate::offsets::{CommitPosition, Committed};
 use crate::transactions::Sender;
@@ -49,7 +50,8 @@ pub struct ClassicPosition {
 
 impl Coordinator {
     /// Stores all valid positions in one command. Returns one result per position, in order. A
-    /// member may commit any partition, because the coordinator does not track owners.
+    /// classic member may commit any partition, because the coordinator does not track owners. A
+    /// native member may commit the partitions that it owns.
     ///
     /// The member is checked and the command is queued in one step. A commit of an earlier
     /// generation therefore never overwrites a commit of a later one.
@@ -83,7 +85,7 @@ impl Coordinator {
         };
 
         let partitions = commit.positions.iter().map(|it| it.partition).collect::<Vec<_>>();
-        let known = self.node.image_with_partitions(partitions.into_iter(), deadline).await;
+        let known = self.node.image_with_partitions(partitions.clone().into_iter(), deadline).await;
         let bounds = self.reset_bounds(&shard, &name, &commit.positions, &known, deadline).await;
 
         let mut offsets = BTreeMap::new();
@@ -103,15 +105,23 @@ impl Coordinator {
         let offsets: Vec<_> = offsets.into_iter().collect();
         let has_offsets = !offsets.is_empty();
         let leadership = Leadership::of(&shard);
+        let committer = match &commit.member {
+            Some((ids, generation)) => Self::kafka_committer(&shard, &name, ids, generation.get())?,
+            None => None,
+        };
         let (command, connection) = match transaction {
-            Some(sender) => Self::classic_stage(sender, &name, &shard, offsets),
-            None => (Command::Commit { group: name.clone(), member: None, offsets }, None),
+            Some(sender) => Self::classic_stage(sender, &name, &shard, committer.clone(), offsets),
+            None => {
+                (Command::Commit { group: name.clone(), member: committer.clone(), offsets }, None)
+            }
         };
         let command = encode_in_term(leadership.term, command)?;
 
         let now = self.node.clock.monotonic();
         let proposal = self.classic.update((leadership, &name), |group| {
             match &member {
+                // The state machine checks a native member.
+                Some(_) if committer.is_some() => {}
                 // The client was a member, and commits with generation −1. That is allowed while
                 // the group is empty.
                 Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
@@ -140,13 +150,23 @@ impl Coordinator {
         let Some(proposal) = proposal else {
             return Ok(Committed { results, changed: Some(BTreeMap::new()) });
         };
-        match decode_outcome(&proposal.await?) {
+        let response = proposal.await?;
+        self.record_write_time(now);
+        match decode_outcome(&response) {
+            Err(GroupError::Refused(Refusal::FutureEpoch { .. })) if transaction.is_none() => {
+                Err(HeartbeatError::StaleEpoch.into())
+            }
             // The group has native members, and this client is not one of them.
             Err(GroupError::Refused(Refusal::GroupNotEmpty { .. })) => {
                 Err(Rejection::UnknownMember.into())
             }
-            Ok(Outcome::Committed { changed, .. }) => {
-                Ok(Committed { results, changed: Some(changed) })
+            Ok(Outcome::Committed { refused, changed }) => {
+                for (partition, result) in partitions.iter().zip(&mut results) {
+                    if let Some(Refusal::NotOwner { member, epoch, .. }) = refused.get(partition) {
+                        *result = Err(self.not_owner(&shard, &name, member, *epoch));
+                    }
+                }
+                Ok(Committed { results, changed: committer.is_none().then_some(changed) })
             }
             outcome => outcome.map(|_| Committed { results, changed: None }),
         }

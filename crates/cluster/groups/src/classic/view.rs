@@ -40,6 +40,7 @@ impl ClassicView {
             state: GroupState::from(group.phase),
             phase: group.phase,
             protocol_type: group.protocol_type,
+            is_classic: true,
             members: members.len(),
             epoch: u64::from(group.generation.get().unsigned_abs()),
             ..stored.summary

@@ -33,6 +33,7 @@ fn member(number: u64, instance: Option<&str>, resolved: Vec<TopicId>) -> (Membe
         assignor: Assignor::Uniform,
         session_timeout_ms: 45_000,
         processing_timeout_ms: 300_000,
+        kafka: None,
     };
     (id(number), Member::new(join, GroupEpoch::new(1)))
 }

@@ -63,9 +63,10 @@ fn compute_assignments(group: &Group) -> BTreeMap<MemberId, Assignment> {
     let mut assignments: BTreeMap<MemberId, Assignment> =
         group.members.keys().map(|id| (id.clone(), empty.clone())).collect();
     for (partition, owner) in &group.owners {
-        let next_owner = group.target.get(partition).filter(|target| **target != owner.member);
+        let target = group.target.get(partition);
+        let next_owner = target.filter(|target| **target != owner.member);
         if let Some(assignment) = assignments.get_mut(&owner.member) {
-            if next_owner.is_some() {
+            if target != Some(&owner.member) {
                 assignment.revoking.push(*partition);
             } else {
                 assignment.assigned.push(*partition);

@@ -91,13 +91,20 @@ impl Group {
             require(is_unique, "an instance id has one holder")?;
         }
 
-        require(self.owners.keys().eq(self.target.keys()), "an assigned partition has one owner")?;
-        for (owner, target) in self.owners.values().zip(self.target.values()) {
+        for (partition, target) in &self.target {
+            require(self.owners.contains_key(partition), "an assigned partition has one owner")?;
+            require(self.members.contains_key(target), "a partition is assigned to a member")?;
+        }
+        for (partition, owner) in &self.owners {
+            let target = self.target.get(partition);
             let member = self.members.get(&owner.member);
             require(member.is_some(), "an owner is a member")?;
-            require(self.members.contains_key(target), "a partition is assigned to a member")?;
+            require(
+                target.is_some() || member.is_some_and(Member::is_kafka),
+                "only a Kafka client owns a partition that is not assigned",
+            )?;
 
-            let is_moving = owner.member != *target;
+            let is_moving = target != Some(&owner.member);
             require(
                 owner.revoked.is_some() == is_moving,
                 "exactly the moving partitions are revoked",

@@ -60,9 +60,13 @@ impl Group {
     /// Revokes the partitions that the target assigns to another member.
     fn revoke(&mut self) {
         self.owners.retain(|partition, owner| {
-            // A partition without a target was deleted or has no subscriber.
-            let Some(target) = self.target.get(partition) else { return false };
-            if *target == owner.member {
+            // A partition without a target was deleted or has no subscriber. A Kafka client still
+            // reads it, and commits its position when it releases it.
+            let target = self.target.get(partition);
+            if target.is_none() && !self.members.get(&owner.member).is_some_and(Member::is_kafka) {
+                return false;
+            }
+            if target == Some(&owner.member) {
                 owner.revoked = None;
                 return true;
             }

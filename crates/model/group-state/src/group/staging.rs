@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Group;
 use crate::command::{Committer, NewOffset};
+use crate::member::Member;
 use crate::refusal::Refusal;
 use crate::{GroupName, by_topic};
 
@@ -59,7 +60,10 @@ impl Group {
         member: Option<&Committer>,
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> Result<(), Refusal> {
-        self.check_committer(name, member)?;
+        // A Kafka producer may rely on its transactional id for fencing, and name no member.
+        if member.is_some() || !self.members().any(Member::is_kafka) {
+            self.check_committer(name, member)?;
+        }
         for (partition, _) in &offsets {
             self.check_owner(*partition, member)?;
         }

@@ -53,6 +53,10 @@ impl Group {
         if self.members.is_empty() {
             return;
         }
+        if self.has_only_kafka_members() {
+            self.subscription = None;
+            return;
+        }
 
         let current = Subscription::of(self);
         if let Some(before) = &self.subscription {

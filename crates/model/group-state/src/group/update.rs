@@ -91,10 +91,14 @@ impl Group {
             self.members.values().flat_map(|member| member.resolved()).copied().collect()
         };
 
+        let stores_beginnings = !self.has_only_kafka_members();
         for (topic, known_count) in &self.topics {
             match counts.get_mut(topic) {
                 Some(count) => {
                     *count = (*count).max(*known_count);
+                    if !stores_beginnings {
+                        continue;
+                    }
                     for index in *known_count..*count {
                         let partition = PartitionId::new(*topic, PartitionIndex::new(index));
                         self.offsets

@@ -97,7 +97,13 @@ impl Cluster {
         if random.one_in(3) {
             let member = someone(random, now);
             let (topics, patterns) = (Vec::new(), vec!["t.*".to_owned()]);
-            subscriptions.push(Subscribed { member, topics, patterns, resolved: reads(random) });
+            subscriptions.push(Subscribed {
+                member,
+                topics,
+                patterns,
+                resolved: reads(random),
+                kafka: None,
+            });
         }
         let mut topics = self.topics(random, now, &joins, &subscriptions);
         let mut image = self.image;
@@ -150,6 +156,7 @@ impl Cluster {
             assignor: if random.one_in(4) { Assignor::Range } else { Assignor::Uniform },
             session_timeout_ms: 45_000,
             processing_timeout_ms: 300_000,
+            kafka: None,
         }
     }
 }

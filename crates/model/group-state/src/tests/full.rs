@@ -26,6 +26,7 @@ pub(super) fn join(number: usize, instance: Option<&str>, replaces: Option<usize
         assignor: Assignor::Uniform,
         session_timeout_ms: 45_000,
         processing_timeout_ms: 300_000,
+        kafka: None,
     }
 }
 

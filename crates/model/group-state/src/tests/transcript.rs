@@ -130,6 +130,7 @@ fn join(word: &str) -> Join {
         assignor: Assignor::Uniform,
         session_timeout_ms: 45_000,
         processing_timeout_ms: 300_000,
+        kafka: None,
     }
 }
 
@@ -166,7 +167,7 @@ fn update(words: &[&str]) -> Command {
             let (who, reads) = word.split_once('=').unwrap();
             let (member, resolved) = (member(who), topics(reads));
             let (topics, patterns) = (names(reads), Vec::new());
-            subscriptions.push(Subscribed { member, topics, patterns, resolved });
+            subscriptions.push(Subscribed { member, topics, patterns, resolved, kafka: None });
         }
     }
     Command::Update { group: group(), joins, leaves, subscriptions, topics: counts, image }

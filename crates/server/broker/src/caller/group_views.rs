@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quipu_access::Action;
 use quipu_groups::DescribedGroup;
 use quipu_groups::classic::{Description, consumer};
+use quipu_groups::heartbeat::KafkaGroup;
 use quipu_types::{PartitionId, TopicName};
 
 use super::Rights;
@@ -36,6 +37,26 @@ impl Rights<'_> {
             group.last_change.clear();
             for member in &mut group.members {
                 member.patterns.clear();
+            }
+        }
+        group
+    }
+
+    pub(super) fn visible_kafka_group(&self, mut group: KafkaGroup) -> KafkaGroup {
+        let mut has_hidden = false;
+        let mut keep = |is_visible: bool| {
+            has_hidden |= !is_visible;
+            is_visible
+        };
+        for member in &mut group.members {
+            member.topics.retain(|topic| keep(self.may_see_topic(topic)));
+            member.assigned.retain(|partition| keep(self.may_see_partition(*partition)));
+            member.target.retain(|partition| keep(self.may_see_partition(*partition)));
+        }
+
+        if has_hidden {
+            for member in &mut group.members {
+                member.regex = None;
             }
         }
         group

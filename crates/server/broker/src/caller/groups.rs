@@ -7,6 +7,7 @@ use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_groups::classic::{
     ClassicCommit, Description, Generation, Identity, Join, Joined, MemberIds, SyncRequest, Synced,
 };
+use quipu_groups::heartbeat::{KafkaAssignment, KafkaGroup, KafkaHeartbeat};
 use quipu_groups::transactions::Sender;
 use quipu_groups::{
     Assignment, CommitCommand, CommitPosition, Coordinator, DescribedGroup, GroupError,
@@ -342,6 +343,36 @@ impl Caller {
         Ok(description.map(|it| rights.visible_classic_group(it)))
     }
 
+    /// Kafka's `ConsumerGroupDescribe`, with the permissions of [`Self::describe_group`].
+    pub async fn describe_as_kafka(&self, group: &str) -> Result<Option<KafkaGroup>> {
+        self.require_to_see(group).await?;
+        let description = self.groups().describe_as_kafka(group)?;
+        let rights = self.rights().map_err(refused)?;
+        Ok(description.map(|it| rights.visible_kafka_group(it)))
+    }
+
+    /// Kafka's `ConsumerGroupHeartbeat`, with the permissions of [`Self::join_group`].
+    pub async fn heartbeat_kafka(&self, mut beat: KafkaHeartbeat) -> Result<KafkaAssignment> {
+        let group = beat.group.clone();
+        self.require(Action::Join, &group).await.map_err(refused)?;
+        // Only a join can take an instance id.
+        let instance = beat.instance.as_deref().filter(|_| beat.epoch == 0);
+        self.check_owner(&group, &beat.member, instance)?;
+        self.add_owner(&mut beat.host);
+
+        let mut checked = self.groups().check_heartbeat(beat).await?;
+        if let Some(wanted) = checked.wanted_mut() {
+            *wanted = self.allowed_selection(&group, wanted).await?;
+        }
+        Box::pin(self.groups().heartbeat_kafka(checked)).await
+    }
+
+    /// Checks the member that Kafka's `OffsetFetch` names. Needs `join` or `inspect`.
+    pub async fn check_kafka_member(&self, group: &str, member: &str, epoch: i32) -> Result<()> {
+        self.require_to_see(group).await?;
+        self.groups().check_kafka_member(group, member, epoch)
+    }
+
     /// Kafka's `JoinGroup`. Needs `join`.
     pub async fn join_classic(&self, group: &str, mut join: Join) -> Result<Joined> {
         self.require(Action::Join, group).await.map_err(refused)?;
@@ -383,7 +414,7 @@ impl Caller {
                 self.check_owner(group, member, instance.as_deref())?;
             }
         }
-        self.groups().leave_classic(group, members)
+        self.groups().leave_classic(group, members).await
     }
 
     /// Kafka's `OffsetCommit`, with one result per position. Needs `join`, and `subscribe` on each

@@ -75,7 +75,7 @@ pub(crate) fn broker() -> Broker {
     };
     let location = quipu_indexes::IndexLocation::Dir("never-opened".into());
     let indexes = quipu_indexes::Indexes::new(&node, location);
-    let groups = Coordinator::new(&node, None);
+    let groups = Coordinator::new(&node, None, 45_000);
     let queues = quipu_queues::Queues::new(&node, &indexes);
     Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes)
 }

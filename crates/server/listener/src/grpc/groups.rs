@@ -146,6 +146,7 @@ fn encode_group(group: DescribedGroup) -> v1::DescribeGroupResponse {
         assignor: group.assignor,
         last_change: group.last_change,
         changed_at_ms: group.changed_at.get(),
+        waiting: group.waiting.unwrap_or_default(),
         members: group.members.into_iter().map(|it| encode_member(it, &names)).collect(),
         partitions: group.partitions.into_iter().map(encode_partition).collect(),
         error: None,

@@ -65,6 +65,10 @@ impl Config {
                 default_partitions: u32::try_from(reader.number("kafka.default-partitions")?)
                     .expect("the setting's bounds were checked"),
                 group_initial_delay: reader.duration("kafka.group-initial-delay")?,
+                group_session_timeout_ms: u32::try_from(
+                    reader.duration("kafka.group-session-timeout")?.as_millis(),
+                )
+                .expect("the setting's bounds were checked"),
             },
             http,
             journal: JournalConfig {

@@ -300,6 +300,14 @@ const SETTINGS: &[Setting] = &[
              sets it to 0s.",
     },
     Setting {
+        key: "kafka.group-session-timeout",
+        kind: Kind::Duration { min_ms: 6_000, max_ms: 1_800_000 },
+        default: Some("45s"),
+        doc: "How long a Kafka consumer with group.protocol=consumer keeps its partitions without \
+             a heartbeat. It applies when a consumer joins. Kafka calls it \
+             group.consumer.session.timeout.ms.",
+    },
+    Setting {
         key: "journal.file-bytes",
         kind: Kind::Bytes { min: 4 * MIB, max: 4 * GIB },
         default: Some("64MiB"),

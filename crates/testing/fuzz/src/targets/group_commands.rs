@@ -160,6 +160,7 @@ pub(super) fn join(id: &str, partitions: u32) -> Command {
         assignor: Assignor::Range,
         session_timeout_ms: 45_000,
         processing_timeout_ms: 300_000,
+        kafka: None,
     }];
     let (group, image) = (group(), MetadataVersion::new(3));
     let (leaves, subscriptions) = (Vec::new(), Vec::new());
@@ -193,6 +194,7 @@ pub(super) fn later() -> Vec<Command> {
         topics: Vec::new(),
         patterns: vec![".*".to_owned()],
         resolved: Vec::new(),
+        kafka: None,
     };
     vec![
         Command::Confirm { group: group(), confirmations },

@@ -211,7 +211,7 @@ impl Process {
         self.tasks.spawn("images", OnExit::Log, broker_env.replicate_to(node.metadata.clone()));
         let indexes = Indexes::new(&node, broker_env.index(node.id));
         let queues = Queues::new(&node, &indexes);
-        let groups = Coordinator::new(&node, None);
+        let groups = Coordinator::new(&node, None, 45_000);
         let env = HostingEnv {
             opener: Arc::new(opener),
             retention_interval: broker_env.retention_interval(),

@@ -64,6 +64,7 @@ fn group(committed: u64, end: u64) -> GroupDescription {
         assignor: "uniform".to_owned(),
         last_change: String::new(),
         changed_at_ms: 0,
+        waiting: None,
         members: Vec::new(),
         partitions: vec![GroupPartition {
             topic: "fees".to_owned(),

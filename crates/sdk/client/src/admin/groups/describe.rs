@@ -28,6 +28,9 @@ pub struct GroupDescription {
     pub last_change: String,
     /// The time of the last change, in milliseconds since 1970 UTC.
     pub changed_at_ms: i64,
+    /// Describes the Kafka consumers that cannot join while the members use Kafka's other group
+    /// protocol.
+    pub waiting: Option<String>,
     /// Its members.
     pub members: Vec<GroupMember>,
     /// All partitions it reads or has positions in.
@@ -105,6 +108,7 @@ impl GroupDescription {
             assignor: group.assignor,
             last_change: group.last_change,
             changed_at_ms: group.changed_at_ms,
+            waiting: non_empty(group.waiting),
             members: group.members.into_iter().map(member_from_proto).collect(),
             partitions: group.partitions.into_iter().map(partition_from_proto).collect(),
         }
