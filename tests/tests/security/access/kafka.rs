@@ -489,7 +489,7 @@ async fn only_its_principal_acts_as_a_member_of_the_consumer_protocol(site: &Sit
         other.attempt(&member.brief()).await?,
         other.attempt(&member.commit(&[(TOPIC, 0, 1)])).await?,
         other.attempt(&member.leave()).await?,
-        other.call(5, remove).await?.members.pop().context("no member")?.error_code,
+        other.call(5, remove).await?.error_code,
     ];
     ensure!(codes == [KafkaError::GroupAuthorizationFailed; 6], "{codes:?}");
 

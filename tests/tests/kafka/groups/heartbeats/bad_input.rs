@@ -34,7 +34,7 @@ fn invalid_heartbeats(owner: &GroupMember) -> Vec<(Beat, K)> {
         (Beat { member_epoch: i32::MAX, ..change() }, K::FencedMemberEpoch),
         (Beat { server_assignor: text("fair"), ..change() }, K::UnsupportedAssignor),
         (Beat { subscribed_topic_regex: text("("), ..change() }, K::InvalidRegularExpression),
-        (Beat { instance_id: None, ..owner.leave() }, K::InvalidRequest),
+        (Beat { member_epoch: -2, ..member("dynamic").brief() }, K::InvalidRequest),
     ]
 }
 
@@ -43,6 +43,8 @@ async fn invalid_requests_get_kafkas_codes_and_have_no_effect() -> Result<()> {
     let (node, _client) = node().await?;
     let kafka = &mut KafkaConnection::connect(node.kafka_address()).await?;
     let mut owner = static_member("owner", "red");
+    settle(kafka, &mut owner, 1).await?;
+    settle(kafka, &mut member("dynamic"), 0).await?;
     settle(kafka, &mut owner, 1).await?;
     let before = describe(kafka).await?;
 

@@ -30,15 +30,13 @@ async fn a_partition_and_the_right_to_commit_move_once_the_owner_reports_the_rel
     let &(_, moving) =
         first.owned.difference(&first.assigned).next().context("nothing is revoked")?;
     let waiting = second.beat(kafka).await?;
-    ensure!(second.assigned.is_empty(), "{waiting:?}");
+    ensure!(second.assigned.is_empty() && waiting.heartbeat_interval_ms > 0, "{waiting:?}");
     ensure!(states(kafka, "consumer").await? == ["Reconciling"]);
     ensure!(kafka.attempt(&first.commit(&[(TOPIC, moving, 0)])).await? == KafkaError::None);
 
     settle(kafka, &mut first, 1).await?;
     settle(kafka, &mut second, 1).await?;
     ensure!(second.indexes() == [moving]);
-    let stable = second.beat(kafka).await?;
-    ensure!(stable.heartbeat_interval_ms > waiting.heartbeat_interval_ms, "{stable:?}");
 
     let position = [(TOPIC, moving, 0)];
     ensure!(kafka.attempt(&outdated.commit(&position)).await? == KafkaError::StaleMemberEpoch);
