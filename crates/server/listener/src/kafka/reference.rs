@@ -48,7 +48,7 @@ it. In TxnOffsetCommit that error is 14, or 3 up to version 2, and also follows 
 - DescribeProducers lists only producers with an open transaction, without their sequence. \
 The timestamp is the start of the transaction.
 - A group id or a transactional id has 1 to 255 bytes and no control characters, and is not `.` or `..`.
-- A member id starts with the instance id or else the client id, of which it keeps up to 267 \
+- A classic member id starts with the instance id or else the client id, of which it keeps up to 267 \
 characters from `A-Z a-z 0-9 . _ -`.
 - `session.timeout.ms` must be 6000 to 1800000. These are Kafka's default bounds, and cannot be \
 changed. Another value is rejected with error 26.
@@ -63,6 +63,7 @@ pub fn reference() -> String {
         &topic_settings(),
         &node_settings(),
         &limits(),
+        &consumer_protocol(),
         DIFFERENCES,
         tools::TOOLS,
         &errors(),
@@ -179,6 +180,32 @@ fn limits() -> String {
         START_BYTES_MAX >> 10,
         FRAME_TIMEOUT.as_secs(),
         IDLE_TIMEOUT.as_secs() / 60,
+    )
+}
+
+fn consumer_protocol() -> String {
+    format!(
+        "## Consumer group protocol\n\n\
+         These rules apply to groups with \
+         [`group.protocol=consumer`](../how-to/kafka-group-protocol.md) (KIP-848):\n\n\
+         - A group has at most {} members. A further member gets error 81.\n\
+         - A member id has 1 to {} characters from `A-Z a-z 0-9 . _ - + / =`. A member \
+         subscribes to at most {} topics by name. Otherwise it gets error 42, as it does for an \
+         invalid topic name.\n\
+         - A regular expression has at most {} bytes, in the syntax of Rust's `regex` crate, \
+         which is close to RE2. `\\Q` and `\\E` also work. An invalid one gets error 128.\n\
+         - A heartbeat may have any member epoch from the member's join to the group's current \
+         epoch. Another epoch gets error 110.\n\
+         - The assignor and the rebalance timeout of a member are set when it joins. Its rack \
+         is ignored.\n\
+         - Groups of Quipu's own consumers also have the type `consumer`. No group has the \
+         state `Assigning`.\n\
+         - DescribeGroups describes groups of both types. ConsumerGroupDescribe returns error \
+         69 for a classic group, and omits the topics that the caller may not see.\n",
+        limits::GROUP_MEMBERS_MAX,
+        limits::MEMBER_ID_BYTES_MAX,
+        limits::SUBSCRIPTION_TOPICS_MAX,
+        limits::SUBSCRIPTION_PATTERN_BYTES_MAX,
     )
 }
 
