@@ -261,7 +261,7 @@ impl Coordinator {
         // The holder of the instance id may be replaced immediately unless its stream is open. A
         // Kafka client has no stream, and holds the id until it leaves or expires.
         let dead_holder = shard.groups().read(|groups| {
-            let holder = groups.group(group)?.holder(subscription.instance.as_ref()?)?;
+            let holder = groups.group(group)?.holder(subscription.instance.as_deref()?)?;
             let session = self.sessions.get(group, holder.id());
             let is_live = holder.is_kafka() || session.is_some_and(|it| it.stream.is_some());
             (!is_live).then(|| holder.id().clone())

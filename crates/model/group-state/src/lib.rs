@@ -6,8 +6,8 @@
 //! with its owner until the owner confirms its release. Two members therefore never own the same
 //! partition, and members whose partitions do not move are not interrupted.
 //!
-//! Kafka's older protocol for groups is in [`classic`]. Transactional ids are
-//! stored with the groups, in [`transactions`].
+//! Kafka's older protocol for groups is in [`classic`]. Transactional ids are stored with the
+//! groups, in [`transactions`].
 //!
 //! - Must not know: time, randomness, tasks, sockets, patterns. The time and the resolved topics
 //!   arrive with the command, and the broker manages sessions.
@@ -19,8 +19,8 @@
 //!   the group has no members. It is deleted with its group or topic, or on request while no member
 //!   subscribes to its topic.
 //! - A transaction passes the same check when it *stages* a position, but need not name a member if
-//!   the group has Kafka clients. The group keeps a staged position
-//!   apart until it receives the result of the transaction.
+//!   the group has Kafka clients. The group keeps a staged position apart until it receives the
+//!   result of the transaction.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
 mod assignor;
