@@ -147,7 +147,7 @@ impl Kafka {
         let (partition_index, timestamp) = (place.index, -1);
         let latest = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
         let topics = vec![ListOffsetsTopic { name: place.topic.into(), partitions: vec![latest] }];
-        let request = ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics };
+        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
         let offset = |mut response: ListOffsetsResponse| {
             let found = response.topics.pop()?.partitions.pop()?;
             Some((found.error_code, found.offset))

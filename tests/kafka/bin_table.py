@@ -85,7 +85,7 @@ TOPICS = [
     ),
     Row(f"{OFFSETS} 9999999999999", given.records, NOTHING),
     Row(f"{OFFSETS} latest-tiered", given.records, NOTHING),
-    Row(f"{OFFSETS} earliest-pending-upload", given.records, NOTHING, complains("does not support LIST_OFFSETS")),
+    Row(f"{OFFSETS} earliest-pending-upload", given.records, NOTHING),
     Row("kafka-delete-records --offset-json-file offsets.json", given.plans, prints("low_watermark: 2$"), effect=holds("c")),
     Row("kafka-log-dirs --describe --topic-list {it}", given.records, prints('("partition":"{it}-0","size":[1-9].*){3}')),
     Row(

@@ -78,6 +78,7 @@ async fn records_from_quipus_client_are_read_over_the_kafka_port() -> Result<()>
         ensure!(CODECS.iter().all(|codec| batches.iter().any(|batch| batch.codec() == *codec)));
     }
     for (timestamp, expected) in [
+        (-6, (-1, -1)),
         (-5, (-1, -1)),
         (-4, (0, -1)),
         (-3, (14, TIME + 14)),

@@ -71,7 +71,7 @@ pub(crate) async fn list_offset(
 ) -> Result<ListOffsetsPartitionResponse> {
     let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: topic.to_owned(), partitions }];
-    let response = kafka.call(9, ListOffsetsRequest { topics, ..Default::default() }).await;
+    let response = kafka.call(11, ListOffsetsRequest { topics, ..Default::default() }).await;
     response?.topics.pop().and_then(|mut topic| topic.partitions.pop()).context("no partition")
 }
 

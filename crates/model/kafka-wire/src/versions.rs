@@ -79,7 +79,7 @@ apis! {
         InvalidFetchSessionEpoch, FencedLeaderEpoch, UnknownLeaderEpoch, UnsupportedCompressionType,
         OffsetNotAvailable, UnknownTopicId,
     ];
-    ListOffsets = 2, "kafka_list_offsets", versions 1..=9, flexible 6, errors [
+    ListOffsets = 2, "kafka_list_offsets", versions 1..=11, flexible 6, errors [
         UnknownTopicOrPartition, LeaderNotAvailable, NotLeaderOrFollower, ReplicaNotAvailable,
         TopicAuthorizationFailed, UnsupportedVersion, InvalidRequest, KafkaStorageError,
         FencedLeaderEpoch, UnknownLeaderEpoch, OffsetNotAvailable,

@@ -53,7 +53,7 @@ async fn sizes_are_clamped_and_offsets_outside_the_log_are_rejected() -> Result<
     ensure!(begun.elapsed().as_secs() < 30, "a fetch waited for max_wait");
 
     for (topic, timestamp, expected) in [
-        (TOPIC, -6, KafkaError::UnsupportedVersion),
+        (TOPIC, -7, KafkaError::UnsupportedVersion),
         ("missing", -1, KafkaError::UnknownTopicOrPartition),
         ("a/b", -1, KafkaError::UnknownTopicOrPartition),
     ] {

@@ -12,7 +12,7 @@ async fn ends(kafka: &mut KafkaConnection) -> Result<[i64; 2]> {
     for (isolation_level, end) in [UNCOMMITTED, COMMITTED].into_iter().zip(ends) {
         let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: TOPIC.into(), partitions }];
-        let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics };
+        let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms: 0 };
         let listed = kafka.call(6, request).await?;
         ensure!(listed.topics[0].partitions[0].offset == end, "{listed:?} instead of {end}");
     }

@@ -11,6 +11,8 @@ message! {
         /// 0: read uncommitted; 1: read committed.
         isolation_level: i8 [first 2],
         topics: Vec<ListOffsetsTopic>,
+        /// Applies only to reads from tiered storage.
+        timeout_ms: i32 [first 10],
     }
 
     /// The look-ups in one topic.
@@ -24,7 +26,8 @@ message! {
         partition_index: i32,
         current_leader_epoch: i32 [first 4] = -1,
         /// Milliseconds since the Unix epoch; -1 for the end, -2 for the start, -3 for the largest
-        /// timestamp, -4 for the first local offset, -5 for the last offset in tiered storage.
+        /// timestamp, -4 for the first local offset, -5 for the last offset in tiered storage,
+        /// -6 for the first offset that awaits its upload there.
         timestamp: i64,
     }
 

@@ -106,13 +106,15 @@ where
     }
     // The versions that Kafka 4.0 removed have tests of their own.
     for version in api.versions().filter(|version| *version >= Theirs::VERSIONS.min) {
+        // The second codec lacks ListOffsets 11, which has the layout of version 10.
+        let layout = if (api, version) == (ApiKey::ListOffsets, 11) { 10 } else { version };
         for mut sampler in Sampler::variants() {
             let case = format!("{} request, version {version}, {sampler:?}", api.name());
             let client_id = (!sampler.has_nulls).then_some("client");
             let request = Ours::sample(&mut sampler);
             let frame = contents(request.encode(version, CORRELATION_ID, client_id));
             let (their_header, their_body) =
-                through_theirs::<theirs::RequestHeader, Theirs>(&frame, version, &case);
+                through_theirs::<theirs::RequestHeader, Theirs>(&frame, layout, &case);
             assert_eq!(their_header.request_api_key, api.key(), "{case}");
             assert_eq!(their_header.request_api_version, version, "{case}");
             assert_eq!(their_header.correlation_id, CORRELATION_ID, "{case}");
@@ -125,7 +127,7 @@ where
             let response: Response = Ours::Response::sample(&mut sampler).into();
             let frame = contents(response.encode(&header));
             let (their_header, their_body) =
-                through_theirs::<theirs::ResponseHeader, Theirs::Response>(&frame, version, &case);
+                through_theirs::<theirs::ResponseHeader, Theirs::Response>(&frame, layout, &case);
             let (id, body) = Response::decode(api, version, frame.clone()).expect(&case);
             assert_eq!([id, their_header.correlation_id], [CORRELATION_ID; 2], "{case}");
             assert_same_fields(&body, &their_body, &case);

@@ -15,9 +15,10 @@ use super::call::{
 
 /// The first version that can request the largest timestamp (KIP-734).
 const WITH_MAX_TIMESTAMP: i16 = 7;
-/// The first versions that can request the offsets of tiered storage (KIP-405, KIP-1005).
+/// The first versions that can request the offsets of tiered storage (KIP-405, KIP-1005, KIP-1023).
 const WITH_EARLIEST_LOCAL: i16 = 8;
 const WITH_LATEST_TIERED: i16 = 9;
+const WITH_PENDING_UPLOAD: i16 = 11;
 
 // The timestamps that request a position instead of a time.
 const LATEST: i64 = -1;
@@ -25,6 +26,7 @@ const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+const PENDING_UPLOAD: i64 = -6;
 
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -83,8 +85,9 @@ fn parse_query(
         EARLIEST => OffsetSpec::Earliest,
         MAX_TIMESTAMP if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
         EARLIEST_LOCAL if call.version >= WITH_EARLIEST_LOCAL => OffsetSpec::Earliest,
-        // This query only checks the partition and its leader.
+        // These two queries only check the partition and its leader.
         LATEST_TIERED if call.version >= WITH_LATEST_TIERED => OffsetSpec::Earliest,
+        PENDING_UPLOAD if call.version >= WITH_PENDING_UPLOAD => OffsetSpec::Earliest,
         time @ 0.. => OffsetSpec::At(TimestampMs::new(time)),
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),
@@ -96,9 +99,10 @@ fn encode_result(
     partition: &ListOffsetsPartition,
     result: Result<FoundOffset, KafkaError>,
 ) -> ListOffsetsPartitionResponse {
+    let is_tiered = matches!(partition.timestamp, LATEST_TIERED | PENDING_UPLOAD);
     let (found, error_code) = match result {
-        // No record is in tiered storage.
-        Ok(_) if partition.timestamp == LATEST_TIERED => (FoundOffset::default(), KafkaError::None),
+        // No record is in tiered storage, or awaits its upload.
+        Ok(_) if is_tiered => (FoundOffset::default(), KafkaError::None),
         Ok(found) => (found, KafkaError::None),
         Err(error_code) => (FoundOffset::default(), error_code),
     };

@@ -185,7 +185,7 @@ fn fetch() -> FetchRequest {
 fn list_offsets() -> ListOffsetsRequest {
     let partitions = vec![ListOffsetsPartition { timestamp: -1, ..Default::default() }];
     let topics = vec![ListOffsetsTopic { name: topic(), partitions }];
-    ListOffsetsRequest { replica_id: -1, isolation_level: 0, topics }
+    ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }
 }
 
 fn metadata() -> MetadataRequest {

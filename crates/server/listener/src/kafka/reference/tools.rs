@@ -31,8 +31,8 @@ because there are no share groups. | `quipu queue run` |
 | `kafka-delete-records.sh` | It works. | `quipu topic trim` |
 | `kafka-features.sh` | `describe` works. `upgrade`, `downgrade` and `disable` fail. | `quipu \
 cluster upgrade` |
-| `kafka-get-offsets.sh` | It works. There is no tiered storage, so `latest-tiered` finds no \
-offset, and `earliest-pending-upload` prints an error. | `quipu topic describe` |
+| `kafka-get-offsets.sh` | It works. There is no tiered storage, so `latest-tiered` and \
+`earliest-pending-upload` find no offset. | `quipu topic describe` |
 | `kafka-leader-election.sh` | It works. | `quipu shard lead` |
 | `kafka-log-dirs.sh` | It works. | `quipu topic describe` |
 | `kafka-metadata-quorum.sh` | It fails. | `quipu cluster info`, `quipu cluster scale` |
