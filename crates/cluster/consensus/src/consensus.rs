@@ -347,6 +347,18 @@ impl Consensus {
         self.peers.flushes().is_stuck()
     }
 
+    /// The followers that lag according to their current leaders, including shards without a local
+    /// replica.
+    #[must_use]
+    pub fn lagging_replicas(&self) -> BTreeSet<(ShardId, NodeId)> {
+        let mut lagging = BTreeSet::new();
+        for (reporter, replicas) in self.peers.lagging() {
+            let leads = |shard| self.leader_hint(shard).is_some_and(|hint| hint.node == reporter);
+            lagging.extend(replicas.into_iter().filter(|(shard, _)| leads(*shard)));
+        }
+        lagging
+    }
+
     /// The last known leader of a shard, including shards without a local replica.
     #[must_use]
     pub fn leader_hint(&self, shard: ShardId) -> Option<LeaderHint> {

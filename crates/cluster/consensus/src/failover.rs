@@ -21,6 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::consensus::Consensus;
 use crate::group::RaftGroup;
+use crate::lag::Followers;
 use crate::metrics;
 use crate::status::{Member, RaftGroupStatus, Role};
 
@@ -37,6 +38,7 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
     let peers = Arc::clone(consensus.peer_table());
     let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut followers = Followers::default();
 
     loop {
         tokio::select! {
@@ -45,7 +47,9 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
             () = peers.heartbeat_requested() => {}
         }
 
-        let beat = build_heartbeat(&consensus);
+        let lagging = followers.find_lagging(&consensus.groups(), &peers);
+        peers.record_lagging(peers.node(), &lagging);
+        let beat = build_heartbeat(&consensus, lagging);
         for link in peers.all().iter().filter_map(|peer| peer.link()) {
             if link.send_urgent(Body::Beat(beat.clone())).is_err() {
                 tracing::debug!("a peer is not reading: it will soon be considered lost");
@@ -55,7 +59,7 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
     }
 }
 
-fn build_heartbeat(consensus: &Consensus) -> proto::Beat {
+fn build_heartbeat(consensus: &Consensus, lagging: Vec<proto::LaggingReplica>) -> proto::Beat {
     let groups = consensus.groups();
     let leads = groups.iter().filter_map(|group| {
         let leadership = group.leadership()?;
@@ -68,6 +72,7 @@ fn build_heartbeat(consensus: &Consensus) -> proto::Beat {
         relayed: peers.hints_to_relay(&heard_peers),
         lost: peers.lost().into_iter().map(NodeId::get).collect(),
         leads: leads.collect(),
+        lagging,
         is_unfit_to_lead: peers.is_unfit_to_lead(peers.node()),
         sent_at_ms: u64::try_from(peers.clock().monotonic().as_millis()).ok(),
     }

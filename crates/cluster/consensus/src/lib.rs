@@ -39,6 +39,7 @@ mod frame;
 pub mod fuzz;
 mod group;
 mod identity;
+mod lag;
 mod link;
 mod listen;
 mod log_store;

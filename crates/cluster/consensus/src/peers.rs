@@ -59,6 +59,8 @@ pub(crate) struct Peers {
     tasks: TaskGroup,
     known: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     hints: Mutex<BTreeMap<ShardId, LeaderHint>>,
+    /// The followers that lag, by the node that reported them in its last heartbeat.
+    lagging: Mutex<BTreeMap<NodeId, Vec<(ShardId, NodeId)>>>,
     /// Notified when a peer connects, disconnects or reports a change.
     changed: Notify,
     /// Notified when a heartbeat should be sent early.
@@ -97,6 +99,7 @@ impl Peers {
             tasks,
             known: RwLock::default(),
             hints: Mutex::default(),
+            lagging: Mutex::default(),
             changed: Notify::new(),
             beat: Notify::new(),
             traffic: TrafficMetrics::new(),

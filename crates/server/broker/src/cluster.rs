@@ -260,6 +260,12 @@ impl Broker {
         metadata.nodes = self.node_views(&self.image(), Consensus::is_up);
     }
 
+    /// The followers that lag according to their leaders.
+    #[must_use]
+    pub fn lagging_replicas(&self) -> BTreeSet<(ShardId, NodeId)> {
+        self.node.consensus.lagging_replicas()
+    }
+
     /// Describes the cluster, excluding its topics.
     #[must_use]
     pub(crate) fn describe_cluster(&self) -> ClusterDescription {

@@ -1,6 +1,6 @@
 //! What peers report in their heartbeats about other nodes and about leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_peer_proto as proto;
@@ -21,6 +21,7 @@ impl Peers {
         drop(health);
 
         self.record_leader_hints(peer.node(), beat);
+        self.record_lagging(peer.node(), &beat.lagging);
         if have_lost_nodes_changed {
             self.changed.notify_one();
         }
@@ -44,6 +45,22 @@ impl Peers {
                 *known_hint = hint;
             }
         }
+    }
+
+    /// Replaces the lagging followers that `leader` has reported.
+    pub(crate) fn record_lagging(&self, leader: NodeId, replicas: &[proto::LaggingReplica]) {
+        let mut lagging = self.lagging.lock();
+        if replicas.is_empty() {
+            lagging.remove(&leader);
+        } else {
+            let ids = replicas.iter().map(|it| (ShardId::new(it.shard), NodeId::new(it.node)));
+            lagging.insert(leader, ids.collect());
+        }
+    }
+
+    /// The lagging followers, by the node that has reported them.
+    pub(crate) fn lagging(&self) -> BTreeMap<NodeId, Vec<(ShardId, NodeId)>> {
+        self.lagging.lock().clone()
     }
 
     /// The peers that have recently sent a message to this node.

@@ -1,6 +1,6 @@
 //! Metadata: the nodes and the leaders of partitions. It also creates topics on first use.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use futures::future::join_all;
 use quipu_broker::AdminError;
@@ -14,7 +14,7 @@ use quipu_kafka_wire::api::{
     ApiVersionsRequest, MetadataRequest, MetadataRequestTopic, MetadataResponse,
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
-use quipu_types::{ErrorCode, NodeId, TopicId};
+use quipu_types::{ErrorCode, NodeId, ShardId, TopicId};
 
 use super::call::{Call, NO_LEADER_EPOCH, NO_NODE, broker_id};
 use super::closed::Closed;
@@ -39,6 +39,12 @@ pub(super) struct Workarounds {
 pub(super) enum NodeSelection {
     Live,
     All,
+}
+
+/// A replica is in sync if its node is live and it does not lag.
+struct ReplicaHealth {
+    live_nodes: Vec<NodeId>,
+    lagging: BTreeSet<(ShardId, NodeId)>,
 }
 
 /// Handles a request. A topic that is listed more than once is described once. Also returns the
@@ -72,6 +78,7 @@ pub(super) async fn handle(
 
     let live_nodes: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
+    let health = ReplicaHealth { live_nodes, lagging: call.caller.broker().lagging_replicas() };
     let mut brokers = list_brokers(call, &metadata, selection);
     let controller_id = controller_id(call, &metadata, &brokers);
     if needs_stand_ins {
@@ -84,7 +91,7 @@ pub(super) async fn handle(
     for lookup in metadata.topics {
         yield_budget.consume(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(match lookup {
-            Ok(view) => encode_topic(call, &view, &live_nodes),
+            Ok(view) => encode_topic(call, &view, &health),
             Err(TopicMissing::Name { name, error }) => {
                 let error_code = if let Some(Err(creation_error)) = creations.get(&name) {
                     call.record_error(creation_error)
@@ -249,14 +256,16 @@ fn encode_broker(call: &Call<'_>, node: &NodeView) -> Option<MetadataResponseBro
     })
 }
 
-fn encode_topic(call: &Call<'_>, view: &TopicView, live_nodes: &[NodeId]) -> MetadataResponseTopic {
+fn encode_topic(
+    call: &Call<'_>,
+    view: &TopicView,
+    health: &ReplicaHealth,
+) -> MetadataResponseTopic {
     let leader_epoch =
         view.topic.lineage.as_ref().map_or(NO_LEADER_EPOCH, |lineage| lineage.epoch().get());
     let partitions = (0..)
         .zip(&view.partitions)
-        .map(|(index, partition)| {
-            encode_partition(call, index, partition, leader_epoch, live_nodes)
-        })
+        .map(|(index, partition)| encode_partition(call, index, partition, leader_epoch, health))
         .collect();
 
     MetadataResponseTopic {
@@ -273,15 +282,15 @@ fn encode_partition(
     partition_index: i32,
     partition: &PartitionView,
     leader_epoch: i32,
-    live_nodes: &[NodeId],
+    health: &ReplicaHealth,
 ) -> MetadataResponsePartition {
     let mut isr_nodes = Vec::new();
     let mut offline_replicas = Vec::new();
     for &node in &partition.replicas {
-        if live_nodes.contains(&node) {
-            isr_nodes.push(broker_id(node));
-        } else {
+        if !health.live_nodes.contains(&node) {
             offline_replicas.push(broker_id(node));
+        } else if !health.lagging.contains(&(partition.shard, node)) {
+            isr_nodes.push(broker_id(node));
         }
     }
 

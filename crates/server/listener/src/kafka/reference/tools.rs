@@ -48,7 +48,7 @@ actions print an error. | `quipu queue` |
 | `kafka-streams-groups.sh` | `--list` finds no group, because Kafka Streams uses classic groups. \
 `--delete` prints an error. `--delete-offsets --input-topic` works, and the other actions fail. | \
 `quipu group` |
-| `kafka-topics.sh` | It works. `Isr` lists the replicas whose nodes are up, even if they lag. | \
+| `kafka-topics.sh` | It works. `Isr` omits the replicas that are down or lag by over 10 s. | \
 `quipu topic`, `quipu cluster health` |
 | `kafka-transactions.sh` | It works, but `abort` and `list --transactional-id-pattern` fail. | \
 `quipu transaction` |
