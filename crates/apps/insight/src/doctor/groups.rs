@@ -223,6 +223,15 @@ mod tests {
     }
 
     #[test]
+    fn consumers_that_wait_for_the_other_protocol_are_reported_until_they_have_joined() {
+        let joined = GroupSample { members: 1, ..Default::default() };
+        let mixed = GroupSample { waiting: Some("consumers wait".to_owned()), ..joined.clone() };
+        let found = judge("sms", &joined, &mixed).unwrap();
+        assert_eq!((found.kind, found.severity), ("group-protocols-mixed", Severity::Warning));
+        assert_eq!(judge("sms", &mixed, &joined), None);
+    }
+
+    #[test]
     fn a_group_is_not_stuck_between_two_periodic_commits() {
         let sample =
             |lag, age| GroupSample { members: 2, lag, lag_ms: Some(age), ..Default::default() };

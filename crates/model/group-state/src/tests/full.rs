@@ -1,8 +1,8 @@
 use quipu_types::{MetadataVersion, TimestampMs, limits};
 
 use crate::{
-    Answer, Assignor, Command, GroupName, Groups, Join, Leave, LeaveReason, MemberId, Outcome,
-    Refusal,
+    Answer, Assignor, Command, GroupName, Groups, Join, KafkaSubscription, Leave, LeaveReason,
+    MemberId, Outcome, Refusal,
 };
 
 pub(super) fn group(name: &str) -> GroupName {
@@ -50,8 +50,10 @@ fn a_full_group_accepts_only_members_that_replace_a_member() {
         full.to_string(),
         "consumer group \"billing\" has 5000 members, the most a group may have"
     );
-    let refused = update(&mut groups, vec![join(limit, None, None)], Vec::new());
-    assert_eq!(refused, Answer(Err(full)));
+    for kafka in [None, Some(KafkaSubscription::default())] {
+        let joins = vec![Join { kafka, ..join(limit, None, None) }];
+        assert_eq!(update(&mut groups, joins, Vec::new()), Answer(Err(full.clone())));
+    }
     // Three kinds of join are accepted: a member that rejoins, a member that replaces another
     // member, and a member that joins while another member leaves.
     assert!(update(&mut groups, vec![join(1, None, None)], Vec::new()).0.is_ok());
