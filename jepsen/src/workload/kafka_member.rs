@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Rebalance, TopicPartition};
+use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use quipu_testkit::GroupMember;
 use tokio::time::{Instant, sleep, timeout};
@@ -95,7 +96,7 @@ impl KafkaMember {
         let group_epoch = self.record_failure(id, joined)?;
         self.recorded.session.ok(id, Outcome::Joined { epoch: epoch(group_epoch) });
 
-        ensure!(!self.kafka.has_stray_copy, "a late join would release the member's partitions");
+        ensure!(!self.kafka.has_stray_copy, "a late join would fence the member");
         Ok(())
     }
 
@@ -103,7 +104,11 @@ impl KafkaMember {
     async fn renew(&mut self) -> Result<u64> {
         let sent = Instant::now();
         let request = if self.has_news { self.state.full() } else { self.state.brief() };
-        let response = self.heartbeat(&request).await?;
+        let mut response = self.heartbeat(&request).await?;
+        if response.error_code == KafkaError::NotCoordinator {
+            let full = self.state.full();
+            response = self.heartbeat(&full).await?;
+        }
         let is_in_time = self.renewed.elapsed() < SESSION_TIMEOUT.with(self.kafka.patience);
         ensure!(is_in_time, "the session may have expired since the response was sent");
         self.renewed = sent;
@@ -120,7 +125,12 @@ impl KafkaMember {
         &mut self,
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<ConsumerGroupHeartbeatResponse> {
-        let with_code = |it: ConsumerGroupHeartbeatResponse| Some((it.error_code, it));
+        // The coordinator asks for the list with this code, so a brief request is not repeated.
+        let is_brief = request.member_epoch > 0 && request.topic_partitions.is_none();
+        let with_code = |it: ConsumerGroupHeartbeatResponse| {
+            let needs_list = is_brief && it.error_code == KafkaError::NotCoordinator;
+            Some((if needs_list { KafkaError::None } else { it.error_code }, it))
+        };
         accepted(self.kafka.call(&coordinator(), 1, request, with_code).await?)
     }
 
