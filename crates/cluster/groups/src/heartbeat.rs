@@ -42,8 +42,6 @@ const MOVING_INTERVAL: Duration = Duration::from_secs(1);
 const WRITES_PER_INTERVAL: u32 = 3;
 /// A session lasts for at least this many intervals.
 const INTERVALS_PER_SESSION: u32 = 3;
-/// How long a response waits for the commit of the releases that its request reports.
-const RELEASE_WAIT: Duration = Duration::from_millis(250);
 /// The delay of the response to a join that must be repeated. It limits the rate of the attempts.
 const DEFERRAL: Duration = Duration::from_millis(500);
 
@@ -164,18 +162,20 @@ impl Coordinator {
         }
 
         let (step, session) = self.next_step(&checked)?;
+        let interval_max = session / INTERVALS_PER_SESSION;
         if let Some(release) = step.release {
             let change =
                 self.change_group(&checked.shard, &checked.group, Change::Confirm(release));
-            // If the release is slow or lost, the next heartbeat proposes it again.
-            if let Ok(result) = tokio::time::timeout(RELEASE_WAIT, change).await {
+            // A client repeats its list only if the request fails, so the response waits for the
+            // release. It must still arrive in time for the client to extend its session.
+            if let Ok(result) = tokio::time::timeout(interval_max, change).await {
                 result?;
             }
         }
 
         let interval = if step.is_moving { MOVING_INTERVAL } else { INTERVAL };
         let interval_min = *self.write_time.lock() * WRITES_PER_INTERVAL;
-        let interval = interval.max(interval_min).min(session / INTERVALS_PER_SESSION);
+        let interval = interval.max(interval_min).min(interval_max);
         Ok(KafkaAssignment { epoch: wire_epoch(step.epoch)?, interval, assigned: step.assigned })
     }
 

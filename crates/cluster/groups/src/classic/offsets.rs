@@ -51,7 +51,7 @@ pub struct ClassicPosition {
 impl Coordinator {
     /// Stores all valid positions in one command. Returns one result per position, in order. A
     /// classic member may commit any partition, because the coordinator does not track owners. A
-    /// native member may commit the partitions that it owns.
+    /// native member can only advance the position of a partition that it does not own.
     ///
     /// The member is checked and the command is queued in one step. A commit of an earlier
     /// generation therefore never overwrites a commit of a later one.

@@ -4,6 +4,9 @@
 //! released some. A partition that is missing from its last list may therefore be one that it is
 //! still taking. So the client stays in its epoch, and keeps such a partition, until it has listed it.
 //! Once it has the epoch of a revocation, a partition that is not in its last list is free.
+//!
+//! Only the heartbeats of one connection are ordered, so a list says nothing about a heartbeat on
+//! another connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +14,11 @@ use parking_lot::Mutex;
 use quipu_group_state::{Confirmation, Group, GroupEpoch, GroupName, Groups, Member, MemberId};
 use quipu_types::{MetadataVersion, PartitionId, PartitionIndex, ShardId, Term, TopicId};
 
-use super::request::KafkaHeartbeat;
+use super::request::{JOIN, KafkaHeartbeat};
+use crate::transactions::ConnectionId;
+
+/// After this many heartbeats that lack a needed list, all further ones are rejected.
+const UNLISTED_MAX: u32 = 30;
 
 /// The versions of the metadata and of a group.
 pub(super) type Versions = (MetadataVersion, GroupEpoch);
@@ -28,10 +35,12 @@ pub(crate) struct Handovers(Mutex<BTreeMap<ShardId, Members>>);
 pub(super) struct Handover {
     /// The coordinator's term and the epoch of the join for which the other fields are valid.
     scope: Option<(Term, GroupEpoch)>,
-    /// The partitions of its last list that it owned. `None` before its first heartbeat.
+    /// The connection of its last heartbeat.
+    connection: Option<ConnectionId>,
+    /// The partitions of its last list on that connection that it owned.
     held: Option<BTreeSet<PartitionId>>,
-    /// The highest epoch in its requests.
-    received_epoch: GroupEpoch,
+    /// The number of consecutive heartbeats on that connection that lacked a needed list.
+    unlisted: u32,
     pub(super) sent_epoch: GroupEpoch,
     sent: Option<BTreeSet<PartitionId>>,
     /// When its subscription was last limited to the topics that it may read.
@@ -94,8 +103,7 @@ impl Handovers {
 }
 
 impl Handover {
-    /// Handles a heartbeat. Returns `None` to ask the member for its list, at most once: it may have
-    /// reported a release only to the previous coordinator.
+    /// Handles a heartbeat. Returns `None` to ask the member for its list.
     pub(super) fn step(
         &mut self,
         group: &Group,
@@ -118,14 +126,14 @@ impl Handover {
             may_know_grant(id) && !knows_revocation(id) && topics.contains(&id.topic)
         };
 
-        self.record_list(epoch, beat, &owned);
-        let needs_list = self.held.is_none() && revoking.iter().any(may_know_grant);
-        let held = &*self
-            .held
-            .get_or_insert_with(|| owned.iter().copied().filter(may_know_grant).collect());
-        if needs_list {
+        self.record_list(beat, &owned);
+        if self.asks_for_list(revoking.iter().any(may_know_grant)) {
             return None;
         }
+        let held = match &self.held {
+            Some(listed) => listed.clone(),
+            None => owned.iter().copied().filter(may_know_grant).collect(),
+        };
 
         let is_taking = revoking.iter().any(|id| may_take(id) && !held.contains(id));
         // Clients track and commit positions by topic name. So they must release a deleted topic
@@ -140,11 +148,12 @@ impl Handover {
 
         let has_released = revoking.iter().any(|id| knows_revocation(id) && !held.contains(id));
         let is_full = beat.held.is_some() && beat.rebalance_timeout_ms >= 0;
-        let is_known = !is_full && *held == sent && self.sent.as_ref() == Some(&sent);
+        let is_known =
+            !is_full && self.held.as_ref() == Some(&sent) && self.sent.as_ref() == Some(&sent);
         let step = Step {
             epoch: sent_epoch,
             assigned: (!is_known).then(|| sent.iter().copied().collect()),
-            release: has_released.then(|| confirmation(member, epoch, held)),
+            release: has_released.then(|| confirmation(member, epoch, &held)),
             is_moving: assignment.waiting > 0 || !revoking.is_empty(),
         };
         self.sent_epoch = sent_epoch;
@@ -152,17 +161,26 @@ impl Handover {
         Some(step)
     }
 
-    /// Remembers the list in a heartbeat, unless a later heartbeat has overtaken it.
-    fn record_list(
-        &mut self,
-        epoch: GroupEpoch,
-        beat: &KafkaHeartbeat,
-        owned: &BTreeSet<PartitionId>,
-    ) {
-        if epoch < self.received_epoch {
-            return;
+    /// Whether to reject a heartbeat, so that the client sends its list.
+    ///
+    /// Java and librdkafka do so after one error. franz-go first repeats the request until its
+    /// retries are used up, so it gets some time to report a release by itself.
+    fn asks_for_list(&mut self, may_hold_revoked: bool) -> bool {
+        let needs_list = may_hold_revoked && self.held.is_none();
+        self.unlisted = if needs_list { self.unlisted.saturating_add(1) } else { 0 };
+        self.unlisted == 1 || self.unlisted > UNLISTED_MAX
+    }
+
+    fn record_list(&mut self, beat: &KafkaHeartbeat, owned: &BTreeSet<PartitionId>) {
+        if self.connection != beat.connection {
+            self.connection = beat.connection;
+            self.held = None;
+            self.unlisted = 0;
+            self.sent = None;
         }
-        self.received_epoch = epoch;
+        if beat.epoch == JOIN {
+            self.held = Some(BTreeSet::new());
+        }
 
         let Some(list) = &beat.held else { return };
         let held = self.held.insert(BTreeSet::new());

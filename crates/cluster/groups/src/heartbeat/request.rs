@@ -7,6 +7,7 @@ use quipu_group_state::{Assignor, KafkaSubscription};
 use quipu_types::{TopicId, limits};
 
 use crate::error::HeartbeatError;
+use crate::transactions::ConnectionId;
 use crate::{GroupError, TopicSelection};
 
 /// The member epoch of a join. Lower epochs leave the group.
@@ -28,6 +29,8 @@ pub struct KafkaHeartbeat {
     pub client: String,
     /// The host on which the client runs.
     pub host: String,
+    /// The connection on which the heartbeat arrived.
+    pub connection: Option<ConnectionId>,
     /// How long the member may take to release partitions, or −1 if that has not changed.
     pub rebalance_timeout_ms: i32,
     pub topics: Option<Vec<String>>,

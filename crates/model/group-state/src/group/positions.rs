@@ -58,11 +58,43 @@ impl Group {
             match self.check_owner(partition, member) {
                 Ok(()) => self.overwrite_position(partition, position, now),
                 Err(refusal) => {
-                    refused.insert(partition, refusal);
+                    if !member.is_some_and(|it| self.commit_late(it, partition, position, now)) {
+                        refused.insert(partition, refusal);
+                    }
                 }
             }
         }
         Ok(Outcome::Committed { refused, changed })
+    }
+
+    /// Returns whether the commit of a partition that the member does not own is accepted.
+    ///
+    /// Kafka accepts it, and applications rely on that. Here it never moves a position back: it then
+    /// counts as a commit that the owner has already overwritten.
+    fn commit_late(
+        &mut self,
+        Committer { member, epoch }: &Committer,
+        partition: PartitionId,
+        position: NewOffset,
+        now: TimestampMs,
+    ) -> bool {
+        if !self.member(member).is_some_and(|it| it.is_kafka() && it.joined() <= *epoch) {
+            return false;
+        }
+        let stored = self.offset(partition).map(|stored| stored.offset);
+        if stored.is_some_and(|stored| position.offset <= stored) {
+            return true;
+        }
+
+        // Otherwise the position may be one in a deleted topic with the same name.
+        let knows_partition = match self.owner(partition) {
+            Some(owner) => owner.since <= *epoch,
+            None => stored.is_some(),
+        };
+        if knows_partition {
+            self.store_position(partition, position, now);
+        }
+        knows_partition
     }
 
     fn position_changes(

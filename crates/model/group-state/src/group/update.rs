@@ -8,7 +8,7 @@ use super::{CommittedOffset, Group, Owner};
 use crate::command::{Join, Leave, LeaveReason, Subscribed, TopicPartitions};
 use crate::member::Member;
 use crate::refusal::Refusal;
-use crate::{GroupEpoch, GroupName};
+use crate::{GroupEpoch, GroupName, MemberId};
 
 /// The parts of an update.
 pub(crate) struct Update {
@@ -146,9 +146,12 @@ impl Group {
     fn join(&mut self, join: Join) -> String {
         let id = join.member.clone();
         let epoch = self.epoch.next();
-        // A member that rejoins has released all its partitions.
-        if self.members.contains_key(&id) {
-            self.owners.retain(|_, owner| owner.member != id);
+        match self.members.get(&id).map(Member::is_kafka) {
+            // The join may be a delayed copy, so the client may still read its partitions.
+            Some(true) => self.inherit(&id, &id, epoch),
+            // A Quipu client that rejoins has released all its partitions.
+            Some(false) => self.owners.retain(|_, owner| owner.member != id),
+            None => {}
         }
 
         let predecessor =
@@ -156,11 +159,7 @@ impl Group {
         let change = match predecessor.map(|holder| holder.id().clone()) {
             Some(holder) => {
                 self.members.remove(&holder);
-                // The new member inherits its predecessor's partitions. The predecessor's epoch is
-                // stale from now on.
-                for owner in self.owners.values_mut().filter(|owner| owner.member == holder) {
-                    *owner = Owner { member: id.clone(), since: epoch, revoked: None };
-                }
+                self.inherit(&holder, &id, epoch);
                 for member in self.target.values_mut().filter(|member| **member == holder) {
                     *member = id.clone();
                 }
@@ -171,5 +170,12 @@ impl Group {
 
         self.members.insert(id, Member::new(join, epoch));
         change
+    }
+
+    /// Grants a joining member the partitions of its predecessor, whose epochs become stale.
+    fn inherit(&mut self, predecessor: &MemberId, member: &MemberId, epoch: GroupEpoch) {
+        for owner in self.owners.values_mut().filter(|owner| owner.member == *predecessor) {
+            *owner = Owner { member: member.clone(), since: epoch, revoked: None };
+        }
     }
 }

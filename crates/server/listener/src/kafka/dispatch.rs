@@ -290,7 +290,7 @@ impl<'a> Session<'a> {
             Request::Heartbeat(request) => groups::heartbeat(call, request).await.into(),
             Request::LeaveGroup(request) => groups::leave_group(call, request).await.into(),
             Request::ConsumerGroupHeartbeat(request) => {
-                groups::consumer_group_heartbeat(call, request).await.into()
+                groups::consumer_group_heartbeat(call, self.id, request).await.into()
             }
             Request::ConsumerGroupDescribe(request) => {
                 groups::consumer_group_describe(call, request).await.into()

@@ -38,7 +38,7 @@ async fn a_partition_and_the_right_to_commit_move_once_the_owner_reports_the_rel
     settle(kafka, &mut second, 1).await?;
     ensure!(second.indexes() == [moving]);
 
-    let position = [(TOPIC, moving, 0)];
+    let position = [(TOPIC, moving, 1)];
     ensure!(kafka.attempt(&outdated.commit(&position)).await? == KafkaError::StaleMemberEpoch);
     let producer = TransactionalProducer::init(kafka, "copy", 60_000).await?;
     ensure!(kafka.transact(&producer.add_group(GROUP)).await? == KafkaError::None);

@@ -1,11 +1,14 @@
+mod model;
+
 use quipu_group_state::{
-    Assignor, Command, Committer, Join, KafkaSubscription, NewOffset, Outcome, Subscribed,
+    Assignor, Command, Committer, Join, KafkaSubscription, Leave, NewOffset, Outcome, Subscribed,
     TopicPartitions,
 };
 use quipu_types::{LeaderEpoch, Offset, TimestampMs, TopicName};
 
 use super::*;
-use crate::heartbeat::identity::sender;
+use crate::error::HeartbeatError;
+use crate::heartbeat::identity::{sender, wire_epoch};
 
 fn name() -> GroupName {
     GroupName::new("sms").unwrap()
@@ -23,6 +26,7 @@ fn fees() -> TopicName {
 struct Bench {
     groups: Groups,
     handover: Handover,
+    connection: Option<ConnectionId>,
     topic: TopicId,
     partitions: u32,
 }
@@ -31,8 +35,13 @@ impl Bench {
     /// `a` has joined in epoch 1, and has been sent all partitions.
     fn new(partitions: u32) -> Self {
         let topic = TopicId::from_bytes([1; 16]);
-        let mut bench =
-            Self { groups: Groups::default(), handover: Handover::default(), topic, partitions };
+        let mut bench = Self {
+            groups: Groups::default(),
+            handover: Handover::default(),
+            connection: None,
+            topic,
+            partitions,
+        };
         bench.join("a");
         assert_eq!(bench.beat(0, Some(&[])), format!("1 {:?}", Vec::from_iter(0..partitions)));
         bench
@@ -47,10 +56,13 @@ impl Bench {
     }
 
     fn update(&mut self, joins: Vec<Join>, subscriptions: Vec<Subscribed>) {
+        self.change(joins, Vec::new(), subscriptions);
+    }
+
+    fn change(&mut self, joins: Vec<Join>, leaves: Vec<Leave>, subscriptions: Vec<Subscribed>) {
         let topics =
             vec![TopicPartitions { topic: self.topic, name: fees(), partitions: self.partitions }];
         let image = MetadataVersion::new(1);
-        let leaves = Vec::new();
         self.apply(Command::Update { group: name(), joins, leaves, subscriptions, topics, image });
     }
 
@@ -82,8 +94,14 @@ impl Bench {
     fn beat(&mut self, epoch: i32, held: Option<&[u32]>) -> String {
         let held = held.map(|held| BTreeMap::from([(self.topic, held.to_vec())]));
         let member = "a".to_owned();
-        let beat =
-            KafkaHeartbeat { member, epoch, held, rebalance_timeout_ms: -1, ..Default::default() };
+        let beat = KafkaHeartbeat {
+            member,
+            epoch,
+            held,
+            connection: self.connection,
+            rebalance_timeout_ms: -1,
+            ..Default::default()
+        };
         let group = self.groups.group(&name()).unwrap();
         let Ok(member) = sender(group, &beat) else { return "fenced".to_owned() };
         let Some(step) = self.handover.step(group, member, &beat) else {
@@ -103,9 +121,14 @@ impl Bench {
 
     /// Whether `a` can commit the first partition.
     fn commits(&mut self, epoch: u64) -> bool {
-        let member = Some(Committer { member: id("a"), epoch: GroupEpoch::new(epoch) });
+        self.commits_as("a", epoch, 7)
+    }
+
+    fn commits_as(&mut self, member: &str, epoch: u64, offset: u64) -> bool {
+        let member = Some(Committer { member: id(member), epoch: GroupEpoch::new(epoch) });
         let leader_epoch = LeaderEpoch::new(-1);
-        let offset = NewOffset { offset: Offset::new(7), leader_epoch, metadata: String::new() };
+        let offset =
+            NewOffset { offset: Offset::new(offset), leader_epoch, metadata: String::new() };
         let offsets = vec![(PartitionId::new(self.topic, PartitionIndex::new(0)), offset)];
         let outcome = self.apply(Command::Commit { group: name(), member, offsets });
         matches!(outcome, Outcome::Committed { refused, .. } if refused.is_empty())
@@ -120,8 +143,10 @@ fn a_partition_moves_only_after_its_owner_has_taken_and_released_it() {
     assert_eq!(bench.beat(1, Some(&[0, 1])), "2 [0]");
     assert_eq!(bench.beat(1, None), "2 [0]", "the response was lost");
     assert_eq!(bench.beat(2, None), "2 [0]");
-    assert_eq!(bench.beat(1, Some(&[])), "2 [0]", "a delayed request");
-    assert_eq!(bench.beat(2, None), "2 [0]");
+    bench.connection = Some(ConnectionId::unique());
+    assert_eq!(bench.beat(1, Some(&[])), "1 [0, 1]", "a delayed request");
+    bench.connection = None;
+    assert_eq!(bench.beat(2, None), "list?");
     assert_eq!(bench.beat(2, Some(&[0])), "2 released");
     assert_eq!(bench.beat(2, None), "2");
     assert_eq!(bench.group().assignment(&id("b")).unwrap().assigned.len(), 1);
@@ -129,19 +154,14 @@ fn a_partition_moves_only_after_its_owner_has_taken_and_released_it() {
 
 #[test]
 fn a_partition_that_its_owner_never_saw_moves_without_a_list() {
-    for has_failed_over in [false, true] {
-        let mut bench = Bench::new(1);
-        assert_eq!(bench.beat(1, Some(&[0])), "1");
-        bench.partitions = 2;
-        bench.update(Vec::new(), Vec::new());
-        bench.join("b");
-        if has_failed_over {
-            bench.handover = Handover::default();
-        }
-        assert_eq!(bench.beat(1, None), if has_failed_over { "3 [0]" } else { "3" });
-        assert_eq!(bench.beat(3, None), "3 released");
-        assert_eq!(bench.group().offsets().count(), 0, "auto.offset.reset applies");
-    }
+    let mut bench = Bench::new(1);
+    assert_eq!(bench.beat(1, Some(&[0])), "1");
+    bench.partitions = 2;
+    bench.update(Vec::new(), Vec::new());
+    bench.join("b");
+    assert_eq!(bench.beat(1, None), "3");
+    assert_eq!(bench.beat(3, None), "3 released");
+    assert_eq!(bench.group().offsets().count(), 0, "auto.offset.reset applies");
 }
 
 #[test]
@@ -151,7 +171,10 @@ fn a_new_coordinator_assumes_that_a_revoked_partition_is_held() {
     assert_eq!(bench.beat(1, Some(&[0, 1])), "2 [0]");
     bench.handover = Handover::default();
     assert_eq!(bench.beat(2, None), "list?");
-    assert_eq!(bench.beat(2, None), "2 [0]");
+    for _ in 1..UNLISTED_MAX {
+        assert_eq!(bench.beat(2, None), "2 [0]");
+    }
+    assert_eq!([2, 2].map(|epoch| bench.beat(epoch, None)), ["list?", "list?"]);
     assert_eq!(bench.beat(2, Some(&[0])), "2 released");
 }
 
@@ -164,7 +187,7 @@ fn the_last_subscriber_of_a_topic_commits_until_it_has_released_it() {
     assert!(bench.commits(1));
     assert_eq!(bench.beat(1, Some(&[])), "2");
     assert_eq!(bench.beat(2, None), "2 released");
-    assert!(!bench.commits(2));
+    assert_eq!(bench.group().owners().count(), 0);
 }
 
 #[test]
@@ -172,6 +195,7 @@ fn a_position_in_a_deleted_topic_does_not_reach_its_successor() {
     let mut bench = Bench::new(1);
     bench.beat(1, Some(&[0]));
     bench.topic = TopicId::from_bytes([2; 16]);
+    assert!(!bench.commits(1), "the group does not know the new topic yet");
     bench.subscribe(vec![bench.topic]);
     assert_eq!(bench.beat(1, None), "1 []");
     assert!(!bench.commits(1));
@@ -185,4 +209,27 @@ fn a_join_with_the_same_id_fences_the_earlier_epochs() {
     bench.join("a");
     assert_eq!([1, 2, 3].map(|epoch| bench.beat(epoch, None)), ["fenced", "2 [0]", "fenced"]);
     assert_eq!([1, 2].map(|epoch| bench.commits(epoch)), [false, true]);
+}
+
+#[test]
+fn a_member_that_does_not_own_a_partition_can_only_advance_its_position() {
+    let mut bench = Bench::new(1);
+    bench.join("b");
+    for (member, epoch, offset, expected) in [
+        ("a", 1, 7, (true, 7)),
+        ("b", 2, 5, (true, 7)),
+        ("b", 1, 9, (false, 7)),
+        ("b", 2, 9, (true, 9)),
+        ("a", 1, 8, (true, 8)),
+    ] {
+        let is_accepted = bench.commits_as(member, epoch, offset);
+        let (_, stored) = bench.group().offsets().next().unwrap();
+        assert_eq!((is_accepted, stored.offset.get()), expected, "{member} commits {offset}");
+    }
+}
+
+#[test]
+fn an_epoch_that_kafka_cannot_represent_is_an_error() {
+    assert_eq!(wire_epoch(GroupEpoch::new(0x7FFF_FFFF)), Ok(i32::MAX));
+    assert_eq!(wire_epoch(GroupEpoch::new(0x8000_0000)), Err(HeartbeatError::EpochOverflow));
 }

@@ -2,6 +2,7 @@
 
 use quipu_groups::Held;
 use quipu_groups::heartbeat::{KafkaAssignment, KafkaGroup, KafkaHeartbeat, KafkaMember};
+use quipu_groups::transactions::ConnectionId;
 use quipu_kafka_wire::KafkaError;
 use quipu_kafka_wire::api::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
@@ -27,9 +28,10 @@ const CONSUMER_MEMBER: i8 = 1;
 
 pub(in crate::kafka) async fn consumer_group_heartbeat(
     call: &Call<'_>,
+    connection: ConnectionId,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
-    let heartbeat = parse_heartbeat(call, request);
+    let heartbeat = parse_heartbeat(call, connection, request);
     let member = heartbeat.member.clone();
     match call.caller.heartbeat_kafka(heartbeat).await {
         Ok(assignment) => encode_heartbeat(call.version, member, assignment),
@@ -41,7 +43,11 @@ pub(in crate::kafka) async fn consumer_group_heartbeat(
     }
 }
 
-fn parse_heartbeat(call: &Call<'_>, request: ConsumerGroupHeartbeatRequest) -> KafkaHeartbeat {
+fn parse_heartbeat(
+    call: &Call<'_>,
+    connection: ConnectionId,
+    request: ConsumerGroupHeartbeatRequest,
+) -> KafkaHeartbeat {
     let mut ids = member_ids(request.member_id, request.instance_id);
     let may_omit_id = call.version < HEARTBEAT_WITH_OWN_ID && request.member_epoch == JOINING;
     if may_omit_id && ids.member.is_empty() {
@@ -55,6 +61,7 @@ fn parse_heartbeat(call: &Call<'_>, request: ConsumerGroupHeartbeatRequest) -> K
         instance: ids.instance,
         client: call.client_id.to_owned(),
         host: call.peer.ip().to_string(),
+        connection: Some(connection),
         rebalance_timeout_ms: request.rebalance_timeout_ms,
         topics: request.subscribed_topic_names,
         regex: request.subscribed_topic_regex,
