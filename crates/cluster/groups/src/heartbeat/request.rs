@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_group_state::classic::Rejection;
 use quipu_group_state::{Assignor, KafkaSubscription};
-use quipu_types::{TopicId, limits};
+use quipu_types::{TopicId, TopicName, limits};
 
 use crate::error::HeartbeatError;
 use crate::transactions::ConnectionId;
@@ -73,11 +73,8 @@ impl KafkaHeartbeat {
         &self,
         mut stored: KafkaSubscription,
     ) -> Result<KafkaSubscription, GroupError> {
-        match self.topics.as_deref() {
-            // A client that matches a pattern itself may have found no topic yet.
-            Some([]) => stored.topics.clear(),
-            Some(topics) => stored.topics = TopicSelection::new(topics, &[])?.topics,
-            None => {}
+        if let Some(topics) = &self.topics {
+            stored.topics = valid_names(topics)?;
         }
         if let Some(regex) = &self.regex {
             TopicSelection::new(&[], std::slice::from_ref(regex))
@@ -86,6 +83,18 @@ impl KafkaHeartbeat {
         }
         Ok(stored)
     }
+}
+
+/// As in Kafka, an invalid name is treated like a missing topic, which `Metadata` reports. An error
+/// here would be fatal to the consumer.
+fn valid_names(topics: &[String]) -> Result<Vec<TopicName>, GroupError> {
+    let valid: Vec<String> =
+        topics.iter().filter(|name| TopicName::readable(name).is_ok()).cloned().collect();
+    // A client that matches a pattern itself may have found no topic yet.
+    if valid.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(TopicSelection::new(&valid, &[])?.topics)
 }
 
 /// A subscription in the terms of native groups.
@@ -125,6 +134,13 @@ mod tests {
         {
             assert_eq!(unquote(given), expected);
         }
+    }
+
+    #[test]
+    fn an_invalid_name_selects_no_topic() {
+        let names = ["no#name".to_owned(), "fees".to_owned()];
+        assert_eq!(valid_names(&names).unwrap(), [TopicName::new("fees").unwrap()]);
+        assert!(valid_names(&names[..1]).unwrap().is_empty());
     }
 
     #[test]
