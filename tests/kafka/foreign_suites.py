@@ -156,7 +156,7 @@ def depends_on_protocol(directory: Path, name: str) -> bool:
     if test == "0103_transactions":
         return bool(part)
     sources = directory.glob(f"source/tests/{test[:4]}-*.c*")
-    return any(re.search(rb"subscribe\w*\(|commit\w*\(|group_protocol", it.read_bytes()) for it in sources)
+    return any(re.search(rb"subscribe\w*\(|commit(?!_transaction)\w*\(|group_protocol", it.read_bytes()) for it in sources)
 
 
 def librdkafka_passes_its_own_tests_with_the_consumer_protocol(cluster: Cluster, directory: Path) -> None:
