@@ -12,13 +12,13 @@ The merge gate runs the part `quick`, and the long set runs the other parts. Wit
 and needs an otherwise idle machine. `foreign` is the tests of librdkafka and rskafka, which take many
 minutes to build and run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start
 of their names. The part `groups` tests `group.protocol=consumer` with our programs (the suites of
-`groups`, with the control `apache-groups`) and with librdkafka's tests (`librdkafka-groups`).
+`groups`, with the control `apache-groups`) and with librdkafka's tests (`librdkafka-groups`). The
+part `bin` runs Kafka's tools against Quipu (`bin-quipu`) and Apache Kafka (`bin-apache`).
 
 Some suites are in no part, and run only when they are named. `kafka-exporter` needs the program
 kafka_exporter on the PATH. `apache` runs the tests in known-failures/ against three nodes of Apache
 Kafka, and prints which of them pass there; for other tests, set TESTS and name `apache-librdkafka` or
-`apache-rskafka`. `apache-transactions` runs the suites of `transactions` there. `bin-apache` runs
-Kafka's tools there, and `bin` runs them against both servers.
+`apache-rskafka`. `apache-transactions` runs the suites of `transactions` there.
 """
 
 import argparse
@@ -230,11 +230,12 @@ SUITES = {
         foreign_build.rskafka, [foreign_apache.rskafka_reports_its_results], foreign_apache.without_topic_creation
     ),
 }
-# The controls test Apache Kafka and not Quipu, and no registry has kafka_exporter.
-IN_NO_PART = ["bin-apache", "apache-librdkafka", "apache-librdkafka-groups", "apache-rskafka", *CONTROLS, *GROUP_CONTROLS, "kafka-exporter"]
+# These controls test Apache Kafka and not Quipu, and no registry has kafka_exporter.
+IN_NO_PART = ["apache-librdkafka", "apache-librdkafka-groups", "apache-rskafka", *CONTROLS, *GROUP_CONTROLS, "kafka-exporter"]
 PARTS = {
     "quick": ["quick-kcat", "quick-python", "quick-cluster", "quick-groups"],
     "timed": ["failover"],
+    "bin": ["bin-quipu", "bin-apache"],
     "groups": [*GROUPS, "librdkafka-groups"],
     "foreign": ["librdkafka", "rskafka"],
     "frameworks": ["streams", *TRANSACTIONS, "connect", "debezium"],
@@ -245,7 +246,7 @@ ALIASES = {
     "foreign": PARTS["foreign"],
     "apache": [f"apache-{it}" for it in ("librdkafka", "rskafka") if foreign_suites.known_failures(it)],
     "quick": PARTS["quick"],
-    "bin": ["bin-quipu", "bin-apache"],
+    "bin": PARTS["bin"],
     "java": ["java-3", "java-4"],
     "odd-logs": ["odd-logs-quipu", "odd-logs-withdrawals", "odd-logs-apache"],
     "scram": [name for name in SUITES if name.startswith("scram-")],

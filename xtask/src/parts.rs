@@ -130,6 +130,12 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::Python(&python::KAFKA, &["--part", "groups"])],
     },
     Part {
+        name: "kafka-bin",
+        about: "the programs of Kafka's bin/, against Quipu and Apache Kafka",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "bin"])],
+    },
+    Part {
         name: "python",
         about: "the Python package, its types and its guides",
         inputs: OF_APPS,
