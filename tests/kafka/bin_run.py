@@ -215,11 +215,18 @@ def dead_node(run: Run) -> None:
     run.until("the loss of a replica", lambda: [it for it in run.partitions() if it.leader in (1, 2) and 3 not in it.isrs])
 
 
-def worker(run: Run) -> None:
+def standalone_worker(run: Run) -> None:
+    worker(run, {"offset.storage.file.filename": "offsets"})
+
+
+def distributed_worker(run: Run) -> None:
+    worker(run, {"offset.storage.partitions": 1, "status.storage.partitions": 1})
+
+
+def worker(run: Run, storage: dict) -> None:
     """A topic, and the files with which Kafka Connect writes a, b and c to it."""
     topic(run)
     (run.cluster.home / "lines.txt").write_text(LINES)
-    storage = {"offset.storage.file.filename": "offsets", "offset.storage.partitions": 1, "status.storage.partitions": 1}
     run.variables["worker"] = foreign_tools.configure_worker(run.cluster, storage)
     run.write("source.properties", source(run))
 

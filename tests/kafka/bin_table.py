@@ -116,8 +116,14 @@ CLIENTS = [
         effect=counts(3),
     ),
     Row("trogdor -c agent.json -n one --exec task.json", given.workload, prints("Task succeeded"), effect=counts(3)),
-    Row("connect-standalone worker.properties source.properties", given.worker, runs(), effect=holds("abc")),
-    Row("connect-distributed worker.properties", given.worker, runs(), effect=holds("abc"), while_running=given.add_source),
+    Row("connect-standalone worker.properties source.properties", given.standalone_worker, runs(), effect=holds("abc")),
+    Row(
+        "connect-distributed worker.properties",
+        given.distributed_worker,
+        runs(),
+        effect=holds("abc"),
+        while_running=given.add_source,
+    ),
     Row("connect-mirror-maker mirror.properties", given.mirror, runs(), effect=holds("abc", "a.{it}")),
 ]
 
