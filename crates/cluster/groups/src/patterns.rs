@@ -14,7 +14,8 @@ use quipu_metadata::Image;
 use quipu_node::error::RouteError;
 use quipu_runtime::{Clock, run_blocking};
 use quipu_types::{MetadataVersion, TopicId, limits};
-use regex::{RegexBuilder, RegexSet, RegexSetBuilder};
+use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
+use regex_syntax::ast::{self, Ast, Flag};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::GroupError;
@@ -146,21 +147,29 @@ impl Patterns {
 
 /// Compiles the patterns to match whole names. They form one set, so that one size limit covers all
 /// of them.
+///
+/// Names are ASCII, so Unicode is off. Ignoring the case of one Unicode class can take a million
+/// steps, which no size limit bounds.
 pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
     let invalid = GroupError::InvalidSubscription;
     let last_line =
         |error: &str| error.lines().last().unwrap_or("not a regular expression").to_owned();
     for pattern in patterns {
+        if enables_unicode(pattern) {
+            let reason = "topic names are ASCII, so remove the flag u";
+            return Err(invalid(format!("pattern {pattern:?}: {reason}")));
+        }
         // First parse each pattern alone, so that a stray parenthesis cannot escape the group that
         // wraps it. With a size limit of zero the pattern is only parsed, not compiled.
-        if let Err(regex::Error::Syntax(error)) = RegexBuilder::new(pattern).size_limit(0).build() {
+        let parsed = RegexBuilder::new(pattern).unicode(false).size_limit(0).build();
+        if let Err(regex::Error::Syntax(error)) = parsed {
             return Err(invalid(format!("pattern {pattern:?}: {}", last_line(&error))));
         }
     }
 
     let anchored = patterns.iter().map(|pattern| format!("^(?:{pattern})$"));
     let limit = limits::SUBSCRIPTION_COMPILED_BYTES_MAX;
-    RegexSetBuilder::new(anchored).size_limit(limit).build().map_err(|error| {
+    RegexSetBuilder::new(anchored).unicode(false).size_limit(limit).build().map_err(|error| {
         let what = "the patterns of the subscription";
         invalid(if let regex::Error::CompiledTooBig(limit) = error {
             format!("{what} take more than {limit} bytes when compiled")
@@ -170,8 +179,38 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
     })
 }
 
+fn enables_unicode(pattern: &str) -> bool {
+    let parsed = ast::parse::Parser::new().parse(pattern);
+    parsed.is_ok_and(|tree| ast::visit(&tree, RejectUnicode).is_err())
+}
+
+/// Fails at the first place that sets the flag `u`.
+struct RejectUnicode;
+
+impl ast::Visitor for RejectUnicode {
+    type Output = ();
+    type Err = ();
+
+    fn visit_pre(&mut self, node: &Ast) -> Result<(), ()> {
+        let flags = if let Ast::Flags(set) = node {
+            Some(&set.flags)
+        } else if let Ast::Group(group) = node {
+            group.flags()
+        } else {
+            None
+        };
+        let is_set = flags.and_then(|flags| flags.flag_state(Flag::Unicode)) == Some(true);
+        if is_set { Err(()) } else { Ok(()) }
+    }
+
+    fn finish(self) -> Result<(), ()> {
+        Ok(())
+    }
+}
+
 fn matching(patterns: RegexSet, image: &Image) -> Arc<[TopicId]> {
-    let topics = image.listed_topics().filter(|topic| patterns.is_match(topic.name.as_str()));
+    let topics =
+        image.listed_topics().filter(|topic| patterns.is_match(topic.name.as_str().as_bytes()));
     let mut ids: Vec<TopicId> = topics.map(|topic| topic.id).collect();
     ids.sort();
     ids.into()
@@ -188,8 +227,20 @@ mod tests {
     #[test]
     fn a_pattern_is_over_whole_names() {
         let patterns = compile(&texts(&["court|fees", "x"])).expect("valid");
-        assert!(["court", "fees", "x"].iter().all(|name| patterns.is_match(name)));
-        assert!(["court.case", "late-fees", "xx"].iter().all(|name| !patterns.is_match(name)));
+        assert!(["court", "fees", "x"].iter().all(|name| patterns.is_match(name.as_bytes())));
+        assert!(
+            ["court.case", "late-fees", "xx"]
+                .iter()
+                .all(|name| !patterns.is_match(name.as_bytes()))
+        );
+    }
+
+    #[test]
+    fn classes_are_ascii() {
+        for pattern in [r"(?i)\p{Any}", r"[\x00-\x{10FFFF}]", r"(?iu)\w", r"a|(?u:\w)"] {
+            assert!(compile(&texts(&[pattern])).is_err(), "{pattern}");
+        }
+        assert!(compile(&texts(&[r"(?i)\w{1,249}[^a].*"])).expect("valid").is_match(b"Fees.1"));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use quipu_group_state::{
 };
 use quipu_proto::v1;
 use quipu_types::{ErrorCode, MetadataVersion, TopicId, TopicName, limits};
-use regex::{Regex, RegexBuilder};
+use regex::bytes::{Regex, RegexBuilder};
 use tokio::time::Instant;
 
 use crate::refusal::{Refusal, Result};
@@ -262,7 +262,8 @@ fn timeout_ms(
 fn resolve(topics: &Topics, names: &[TopicName], patterns: &[String]) -> Result<Vec<TopicId>> {
     let patterns = patterns.iter().map(|it| compile(it)).collect::<Result<Vec<_>>>()?;
     let is_subscribed = |name: &TopicName| {
-        names.contains(name) || patterns.iter().any(|pattern| pattern.is_match(name.as_str()))
+        names.contains(name)
+            || patterns.iter().any(|pattern| pattern.is_match(name.as_str().as_bytes()))
     };
     Ok(topics.iter().filter(|topic| is_subscribed(&topic.name)).map(|topic| topic.id).collect())
 }
@@ -270,7 +271,10 @@ fn resolve(topics: &Topics, names: &[TopicName], patterns: &[String]) -> Result<
 /// Compiles a pattern that must match a whole name.
 fn compile(pattern: &str) -> Result<Regex> {
     let build = |text: &str| {
-        RegexBuilder::new(text).size_limit(limits::SUBSCRIPTION_COMPILED_BYTES_MAX).build()
+        RegexBuilder::new(text)
+            .unicode(false)
+            .size_limit(limits::SUBSCRIPTION_COMPILED_BYTES_MAX)
+            .build()
     };
     // Check the pattern alone first, so that a stray parenthesis cannot close the wrapping group.
     build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| {

@@ -96,7 +96,7 @@ fn patterns() -> Vec<(String, &'static str)> {
         (pattern("(a)\\1"), "error: backreferences are not supported"),
         (pattern("(?=a)"), "error: look-around"),
         (pattern("(?z)"), "error: unrecognized flag"),
-        (pattern("\\p{Nowhere}"), "error: Unicode property not found"),
+        (pattern("\\p{Any}"), "error: Unicode not allowed here"),
         (format!("{}a{}", "(".repeat(300), ")".repeat(300)), "error: exceed the maximum number"),
         // Not a valid regular expression, although it becomes one when the server wraps it in
         // parentheses.

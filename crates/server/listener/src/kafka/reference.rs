@@ -193,7 +193,8 @@ fn consumer_protocol() -> String {
          subscribes to at most {} topics by name. Otherwise it gets error 42, as it does for an \
          invalid topic name.\n\
          - A regular expression has at most {} bytes, in the syntax of Rust's `regex` crate, \
-         which is close to RE2. `\\Q` and `\\E` also work. An invalid one gets error 128.\n\
+         which is close to RE2, without Unicode classes and the flag `u`. \
+         `\\Q` and `\\E` also work. An invalid one gets error 128.\n\
          - A heartbeat may have any member epoch from the member's join to the group's current \
          epoch. Another epoch gets error 110.\n\
          - The assignor and the rebalance timeout of a member are set when it joins. Its rack \

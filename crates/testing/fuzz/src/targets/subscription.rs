@@ -60,7 +60,7 @@ pub(crate) fn seeds() -> Vec<Seed> {
         ("ok-name", seed("court.case.filed")),
         ("ok-both", seed("fees\n~court\\.[a-z]+\n~(a|b){2,5}c*?")),
         ("ok-classes", seed("~\\w+\\.\\d{3}\n~[[:alpha:]&&[^x]]+$")),
-        ("ok-unicode", seed("~\\p{L}+(?i:straße)")),
+        ("unicode", seed("~\\p{L}+(?i:straße)")),
         ("huge", seed("~(a{1000}){1000}")),
         ("open", seed("~a)|(b")),
     ]
