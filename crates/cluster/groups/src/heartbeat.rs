@@ -20,7 +20,7 @@ use quipu_shard::Shard;
 use quipu_types::{PartitionId, dead_letters};
 
 use crate::classic::{Leadership, MemberIds};
-use crate::membership::member_id;
+use crate::membership::{member_id, user_of};
 use crate::waiting::KafkaProtocol;
 use crate::worker::Change;
 use crate::{Coordinator, GroupError, Subscription, TopicSelection};
@@ -110,7 +110,7 @@ impl Coordinator {
         // A Kafka client reads only topics whose names it has subscribed to.
         wanted.topics.retain(|name| image.names.alias(name.as_str()).is_none());
         if checked.beat.regex.is_some() {
-            let matched = self.topics_matching(&wanted.patterns).await;
+            let matched = self.topics_matching(user_of(&checked.beat.host), &wanted.patterns).await;
             if let Err(GroupError::InvalidSubscription(reason)) = matched {
                 return Err(HeartbeatError::InvalidRegex(reason).into());
             }
@@ -269,7 +269,7 @@ impl Coordinator {
             return Ok(());
         }
 
-        let resolved = self.resolve(&wanted).await?;
+        let resolved = self.resolve(user_of(&checked.beat.host), &wanted).await?;
         let TopicSelection { topics, patterns } = wanted;
         let member = checked.member.clone();
         let subscribed = Subscribed { member, topics, patterns, resolved, kafka: Some(sent) };

@@ -118,6 +118,7 @@ pub struct Membership {
     shard: Shard,
     group: GroupName,
     member: MemberId,
+    user: String,
     stream: u64,
     session_timeout: Duration,
     changes: watch::Receiver<u64>,
@@ -176,6 +177,11 @@ fn check_bounds(
     })
 }
 
+/// The user in a member's `user@host`. It is empty without a login.
+pub(crate) fn user_of(host: &str) -> &str {
+    host.rsplit_once('@').map_or("", |(user, _)| user)
+}
+
 pub(crate) fn member_id(field: &'static str, given: &str) -> Result<MemberId, GroupError> {
     MemberId::new(given).map_err(|source| GroupError::InvalidMember { field, source })
 }
@@ -225,6 +231,7 @@ impl Coordinator {
             shard,
             group,
             member,
+            user: user_of(&command.subscription.host).to_owned(),
             stream,
             session_timeout,
             last_sent: None,
@@ -257,7 +264,7 @@ impl Coordinator {
             self.node.confirm_image(self.node.commit_deadline()).await;
         }
 
-        let resolved = self.resolve(&subscription.wanted).await?;
+        let resolved = self.resolve(user_of(&subscription.host), &subscription.wanted).await?;
         // The holder of the instance id may be replaced immediately unless its stream is open. A
         // Kafka client has no stream, and holds the id until it leaves or expires.
         let dead_holder = shard.groups().read(|groups| {
@@ -291,24 +298,31 @@ impl Coordinator {
         self.change_group(shard, group, Change::Join(join)).await
     }
 
-    /// The names of the topics that match any of the patterns.
+    /// The names of the topics that match any of the patterns, which `user` has submitted.
     ///
     /// # Errors
     /// `InvalidSubscription`, which identifies the invalid pattern.
-    pub async fn topics_matching(&self, patterns: &[String]) -> Result<Vec<TopicName>, GroupError> {
+    pub async fn topics_matching(
+        &self,
+        user: &str,
+        patterns: &[String],
+    ) -> Result<Vec<TopicName>, GroupError> {
         let image = self.node.image();
-        let matched = self.patterns.topics_throttled(patterns, &image, &self.node.clock).await?;
+        let matched =
+            self.patterns.topics_throttled(user, patterns, &image, &self.node.clock).await?;
         Ok(matched.iter().filter_map(|id| Some(image.topic_by_id(id)?.name.clone())).collect())
     }
 
     /// Resolves a member's subscription to the topics that it currently matches.
     pub(crate) async fn resolve(
         &self,
+        user: &str,
         wanted: &TopicSelection,
     ) -> Result<Vec<TopicId>, GroupError> {
         let image = self.node.image();
         let patterns = &self.patterns;
-        let matched = patterns.topics_throttled(&wanted.patterns, &image, &self.node.clock).await?;
+        let matched =
+            patterns.topics_throttled(user, &wanted.patterns, &image, &self.node.clock).await?;
         Ok(subscription::resolve(&wanted.topics, &matched, &image))
     }
 }
@@ -401,7 +415,7 @@ impl Membership {
 
     /// Updates the subscription if it has changed.
     async fn update_subscription(&self, wanted: TopicSelection) -> Result<(), GroupError> {
-        let resolved = self.coordinator.resolve(&wanted).await?;
+        let resolved = self.coordinator.resolve(&self.user, &wanted).await?;
         let is_same = self.shard.groups().read(|groups| {
             let member = groups.group(&self.group).and_then(|group| group.member(&self.member));
             member.is_some_and(|member| {

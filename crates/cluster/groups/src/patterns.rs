@@ -3,10 +3,10 @@
 //! Parsing a pattern can take a thousand times longer than its size suggests, and every topic must
 //! be matched against it. The work therefore runs on a blocking thread, and only once for all
 //! members with the same patterns. Members that keep submitting new patterns are throttled to a
-//! fraction of one processor.
+//! fraction of one processor, which their users get in turns.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -33,6 +33,8 @@ pub(crate) struct Patterns {
     /// The earliest time at which the next member's patterns may be processed. The lock is held
     /// during processing.
     next: Arc<tokio::sync::Mutex<Duration>>,
+    /// A queue for each user. Only the first member in each waits for `next`.
+    queues: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 #[derive(Clone, Debug)]
@@ -76,12 +78,13 @@ impl Patterns {
     }
 
     /// Like [`Self::topics`], for patterns that a member submits. These calls are serialized and
-    /// throttled.
+    /// throttled. Users take turns, however many calls each of them makes.
     ///
     /// # Errors
     /// The same as for `topics`.
     pub(crate) async fn topics_throttled(
         &self,
+        user: &str,
         patterns: &[String],
         image: &Arc<Image>,
         clock: &Clock,
@@ -90,10 +93,19 @@ impl Patterns {
             return Ok(topics);
         }
 
+        let _turn = self.queue_of(user).lock_owned().await;
         let next = Arc::clone(&self.next).lock_owned().await;
         tokio::time::sleep(next.saturating_sub(clock.monotonic())).await;
         let permit = Permit { next, clock: clock.clone(), started_at: clock.monotonic() };
         self.lookup(patterns, image, Some(permit)).await
+    }
+
+    fn queue_of(&self, user: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.queues.lock();
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = queues.get(user).and_then(Weak::upgrade).unwrap_or_default();
+        queues.insert(user.to_owned(), Arc::downgrade(&queue));
+        queue
     }
 
     fn cached_topics(&self, patterns: &[String], image: &Image) -> Option<Arc<[TopicId]>> {
@@ -249,7 +261,7 @@ mod tests {
         let patterns = texts(&["a.*", "b"]);
         let clock = Clock::fixed(0);
         let first = Arc::new(Image::default());
-        assert!(cache.topics_throttled(&patterns, &first, &clock).await.is_ok());
+        assert!(cache.topics_throttled("ana", &patterns, &first, &clock).await.is_ok());
         // Cache the compiled set under a pattern that cannot compile. From now on only a cache hit
         // can succeed.
         let compiled = cache.entries().remove(&patterns).expect("kept");
@@ -274,16 +286,33 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         drop(permit);
         let started_at = clock.monotonic();
-        assert!(cache.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
+        assert!(cache.topics_throttled("ana", &texts(&["a"]), &image, &clock).await.is_ok());
         assert!(clock.monotonic() - started_at >= Duration::from_secs(6));
         let started_at = clock.monotonic();
-        assert!(cache.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
+        assert!(cache.topics_throttled("ana", &texts(&["a"]), &image, &clock).await.is_ok());
         assert!(cache.topics(&texts(&["b"]), &image).await.is_ok());
         assert_eq!(
             clock.monotonic(),
             started_at,
             "cached patterns and the node's own lookups are not throttled"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn users_take_turns() {
+        let cache = Patterns::default();
+        let image = Arc::new(Image::default());
+        let clock = Clock::fixed(0);
+        *cache.next.lock().await = clock.monotonic() + Duration::from_secs(1);
+
+        let served = Mutex::new(Vec::new());
+        let submit = async |user: &'static str| {
+            assert!(cache.topics_throttled(user, &texts(&["("]), &image, &clock).await.is_err());
+            served.lock().push(user);
+        };
+        let calls = [submit("eve"), submit("eve"), submit("eve"), submit("ana")];
+        futures::future::join_all(calls).await;
+        assert_eq!(served.lock().last(), Some(&"eve"));
     }
 
     #[tokio::test]

@@ -510,7 +510,8 @@ impl Caller {
             return Ok(wanted.clone());
         }
 
-        let mut topics = self.groups().topics_matching(&wanted.patterns).await?;
+        let user = self.principal().as_str();
+        let mut topics = self.groups().topics_matching(user, &wanted.patterns).await?;
         topics.retain(|topic| rights.allows(Action::Subscribe, topic.as_str()));
         topics.extend(wanted.topics.iter().cloned());
         topics.sort();
