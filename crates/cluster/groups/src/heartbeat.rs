@@ -9,6 +9,7 @@ mod identity;
 mod request;
 mod view;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_group_state::classic::Rejection;
@@ -17,7 +18,7 @@ use quipu_group_state::{
     Subscribed,
 };
 use quipu_shard::Shard;
-use quipu_types::{PartitionId, dead_letters};
+use quipu_types::{PartitionId, TopicId, dead_letters};
 
 use crate::classic::{Leadership, MemberIds};
 use crate::membership::{member_id, user_of};
@@ -65,12 +66,27 @@ pub struct CheckedHeartbeat {
     versions: Versions,
     /// The subscription as it was sent, and what it selects. `None` if neither can have changed.
     subscription: Option<(KafkaSubscription, TopicSelection)>,
+    extends_session: bool,
 }
 
 impl CheckedHeartbeat {
     /// The selection that the caller must limit to the topics that the client may read, if any.
     pub fn wanted_mut(&mut self) -> Option<&mut TopicSelection> {
         self.subscription.as_mut().map(|(_, wanted)| wanted)
+    }
+
+    /// The topics of the partitions that the member owns, including the revoked ones.
+    #[must_use]
+    pub fn owned_topics(&self) -> BTreeSet<TopicId> {
+        let owned =
+            self.shard.groups().read(|groups| groups.group(&self.group)?.assignment(&self.member));
+        let owned = owned.unwrap_or_default();
+        owned.assigned.iter().chain(&owned.revoking).map(|id| id.topic).collect()
+    }
+
+    /// Keeps this heartbeat from extending the member's session.
+    pub const fn let_session_expire(&mut self) {
+        self.extends_session = false;
     }
 
     /// Reads the sender's current state.
@@ -101,8 +117,15 @@ impl Coordinator {
         let image = self.node.image();
         let epoch = shard.groups().read(|groups| groups.group(&group).map(Group::epoch));
         let versions = (image.version, epoch.unwrap_or_default());
-        let mut checked =
-            CheckedHeartbeat { beat, shard, group, member, versions, subscription: None };
+        let mut checked = CheckedHeartbeat {
+            beat,
+            shard,
+            group,
+            member,
+            versions,
+            subscription: None,
+            extends_session: true,
+        };
         let Some(stored) = self.subscription_to_review(&checked)? else { return Ok(checked) };
 
         let sent = checked.beat.subscription(stored)?;
@@ -187,7 +210,7 @@ impl Coordinator {
         let term = Leadership::of(&shard).term;
 
         let (step, session_ms) = checked.read(|group, member| {
-            self.sessions.extend(name, member, self.node.clock.monotonic());
+            self.extend_session(checked, member);
             let step = self.handovers.update((shard.id(), term), name, member, |handover| {
                 handover.reviewed_at = Some(*versions);
                 handover.step(group, member, beat)
@@ -198,6 +221,12 @@ impl Coordinator {
         // After this error, a client sends all fields.
         let step = step.ok_or(GroupError::NotCoordinator { leader: Some(self.node.id) })?;
         Ok((step, Duration::from_millis(u64::from(session_ms))))
+    }
+
+    fn extend_session(&self, checked: &CheckedHeartbeat, member: &Member) {
+        if checked.extends_session {
+            self.sessions.extend(&checked.group, member, self.node.clock.monotonic());
+        }
     }
 
     async fn join_kafka(
@@ -288,7 +317,7 @@ impl Coordinator {
 
         let leave = checked.read(|_, member| {
             // A static member has a whole session to return.
-            self.sessions.extend(group, member, self.node.clock.monotonic());
+            self.extend_session(checked, member);
             Leave { temporary, ..leave_of(member) }
         })?;
         self.change_group(shard, group, Change::Leave(leave)).await

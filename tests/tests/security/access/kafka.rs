@@ -513,5 +513,11 @@ async fn a_heartbeat_subscribes_only_to_permitted_topics(site: &Site) -> Result<
 
     member.topics.push(TOPIC.to_owned());
     ensure!(kafka.attempt(&member.full()).await? == KafkaError::TopicAuthorizationFailed);
+
+    // A repeated join would keep the partition that the member owns.
+    site.set_rules("usher", &["join:ushers"], &[]).await?;
+    let mut again = GroupMember::new("ushers", "first", &[]);
+    again.regex = Some("none".to_owned());
+    ensure!(kafka.attempt(&again.full()).await? == KafkaError::TopicAuthorizationFailed);
     Ok(())
 }

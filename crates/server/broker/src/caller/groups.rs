@@ -75,6 +75,12 @@ impl Rights<'_> {
             && topics.iter().all(|id| self.name_of(*id).is_some_and(may_read))
     }
 
+    /// Those of the topics that exist, and on which the caller lacks `subscribe`.
+    fn unreadable(&self, topics: BTreeSet<TopicId>) -> Vec<TopicId> {
+        let is_denied = |name: &str| !self.allows(Action::Subscribe, name);
+        topics.into_iter().filter(|id| self.name_of(*id).is_some_and(is_denied)).collect()
+    }
+
     fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
         self.check(Action::Join, group)?;
         for name in &wanted.topics {
@@ -355,14 +361,26 @@ impl Caller {
     pub async fn heartbeat_kafka(&self, mut beat: KafkaHeartbeat) -> Result<KafkaAssignment> {
         let group = beat.group.clone();
         self.require(Action::Join, &group).await.map_err(refused)?;
+        let is_join = beat.epoch == 0;
         // Only a join can take an instance id.
-        let instance = beat.instance.as_deref().filter(|_| beat.epoch == 0);
+        let instance = beat.instance.as_deref().filter(|_| is_join);
         self.check_owner(&group, &beat.member, instance)?;
         self.add_owner(&mut beat.host);
 
         let mut checked = self.groups().check_heartbeat(beat).await?;
         if let Some(wanted) = checked.wanted_mut() {
             *wanted = self.allowed_selection(&group, wanted).await?;
+        }
+
+        // A member gets one session to release the topics that it may no longer read. Neither its
+        // rebalance timeout nor a repeated join may keep them from the other members.
+        let denied = self.rights().map_err(refused)?.unreadable(checked.owned_topics());
+        if !denied.is_empty() {
+            if is_join {
+                self.require_topics(Action::Subscribe, denied).await?;
+            } else {
+                checked.let_session_expire();
+            }
         }
         Box::pin(self.groups().heartbeat_kafka(checked)).await
     }
