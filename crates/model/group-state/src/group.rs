@@ -5,6 +5,7 @@ mod check;
 mod invariants;
 mod ownership;
 mod positions;
+mod size;
 mod staging;
 mod subscription;
 mod update;

@@ -18,6 +18,8 @@ use crate::{GroupEpoch, GroupName, InvalidRow, RowKey, claim};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Groups {
     groups: BTreeMap<GroupName, Group>,
+    /// The size of the members of all `groups`.
+    member_bytes: usize,
     classic: SavedGroups,
     transactions: Transactions,
     /// The highest epoch of any deleted group. A new group starts at this epoch, so that it
@@ -61,6 +63,7 @@ impl Groups {
         }
 
         Ok(Self {
+            member_bytes: groups.values().map(Group::member_bytes).sum(),
             groups,
             classic: SavedGroups::new(classic),
             transactions: Transactions::new(transactional_ids),
@@ -93,7 +96,9 @@ impl Groups {
                 let update = Update { joins, leaves, subscriptions, topics, image };
                 let if_missing =
                     if update.joins.is_empty() { IfMissing::Reject } else { IfMissing::Create };
-                let epoch = self.change(now, group, if_missing, |state, name| {
+                let shard_bytes = self.member_bytes;
+                let epoch = self.change_members(now, &group, if_missing, |state, name| {
+                    state.check_size(&update, shard_bytes)?;
                     state.update(name, now, update)
                 })?;
                 Ok(Outcome::Updated { epoch })
@@ -126,7 +131,7 @@ impl Groups {
                 })
             }
             Command::Reset { group, offsets, fence } => {
-                self.change(now, group.clone(), IfMissing::Create, |state, name| {
+                self.change_members(now, &group, IfMissing::Create, |state, name| {
                     state.reset(name, now, offsets, fence)
                 })?;
                 // Delete the saved classic group too, or the next coordinator would restore the
@@ -204,6 +209,20 @@ impl Groups {
         if is_row_changed {
             self.stale_keys.insert(RowKey::Classic(name));
         }
+    }
+
+    /// Like [`Self::change`], for every change that may affect the members.
+    fn change_members<T>(
+        &mut self,
+        now: TimestampMs,
+        name: &GroupName,
+        if_missing: IfMissing,
+        change: impl FnOnce(&mut Group, &GroupName) -> Result<T, Refusal>,
+    ) -> Result<T, Refusal> {
+        let other_bytes = self.member_bytes - self.group(name).map_or(0, Group::member_bytes);
+        let outcome = self.change(now, name.clone(), if_missing, change)?;
+        self.member_bytes = other_bytes + self.group(name).map_or(0, Group::member_bytes);
+        Ok(outcome)
     }
 
     /// Changes a group. A rejection leaves the state unchanged.
@@ -330,7 +349,7 @@ impl Groups {
     /// Never: every group has a JSON form.
     #[must_use]
     pub fn export(&self) -> Bytes {
-        let Self { groups, classic, transactions, floor, stale_keys: _ } = self;
+        let Self { groups, classic, transactions, floor, member_bytes: _, stale_keys: _ } = self;
         row::encode_document(*floor, groups, classic.all().clone(), transactions.all().clone())
     }
 
@@ -342,10 +361,12 @@ impl Groups {
         if document.is_empty() {
             return Ok(Self::default());
         }
-        let Document { floor, group: groups, classic, transactions, .. } = row::decode(document)?;
+        let document: Document<BTreeMap<GroupName, Group>> = row::decode(document)?;
+        let Document { floor, group: groups, classic, transactions, .. } = document;
         let classic = SavedGroups::new(classic);
         let transactions = Transactions::new(transactions);
-        Ok(Self { groups, classic, transactions, floor, stale_keys: BTreeSet::new() })
+        let member_bytes = groups.values().map(Group::member_bytes).sum();
+        Ok(Self { groups, member_bytes, classic, transactions, floor, stale_keys: BTreeSet::new() })
     }
 
     /// Replaces the state with that of a snapshot. All rows become stale, including those of

@@ -110,6 +110,20 @@ pub enum Refusal {
         /// The maximum number of members per group.
         limit: usize,
     },
+    /// The members of the group would need too much memory.
+    #[error("the group's members would exceed {limit} bytes: use fewer members or topic names")]
+    #[op(GroupFull)]
+    GroupTooLarge {
+        /// The maximum size of a group's members.
+        limit: usize,
+    },
+    /// The members of the shard's groups would need too much memory.
+    #[error("the members of the shard's groups would exceed {limit} bytes: stop unused consumers")]
+    #[op(GroupFull)]
+    ShardTooLarge {
+        /// The maximum size of a shard's members.
+        limit: usize,
+    },
     /// The shard has too many groups.
     #[error("the shard has reached its limit of {limit} consumer groups: delete unused groups")]
     #[op(GroupFull)]

@@ -1,4 +1,4 @@
-use quipu_types::{MetadataVersion, TimestampMs, limits};
+use quipu_types::{MetadataVersion, TimestampMs, TopicName, limits};
 
 use crate::{
     Answer, Assignor, Command, GroupName, Groups, Join, KafkaSubscription, Leave, LeaveReason,
@@ -31,10 +31,14 @@ pub(super) fn join(number: usize, instance: Option<&str>, replaces: Option<usize
 }
 
 fn update(groups: &mut Groups, joins: Vec<Join>, leaves: Vec<Leave>) -> Answer {
+    update_group(groups, "billing", joins, leaves)
+}
+
+fn update_group(groups: &mut Groups, name: &str, joins: Vec<Join>, leaves: Vec<Leave>) -> Answer {
     let (subscriptions, topics) = (Vec::new(), Vec::new());
     let image = MetadataVersion::new(1);
     let command =
-        Command::Update { group: group("billing"), joins, leaves, subscriptions, topics, image };
+        Command::Update { group: group(name), joins, leaves, subscriptions, topics, image };
     groups.apply(TimestampMs::new(0), command)
 }
 
@@ -83,4 +87,25 @@ fn a_full_shard_begins_no_group() {
     let refused = begin("one more").0.unwrap_err();
     assert_eq!(refused, Refusal::TooManyGroups { limit });
     assert!(begin("7").0.is_ok());
+}
+
+#[test]
+fn the_size_of_members_is_limited_per_group_and_per_shard() {
+    // About 48 MiB.
+    let topics = vec![TopicName::new(&"x".repeat(249)).unwrap(); 180_000];
+    let large = |number| vec![Join { topics: topics.clone(), ..join(number, None, None) }];
+    let mut groups = Groups::default();
+    for (name, number, refusal) in [
+        ("a", 1, None),
+        ("a", 2, Some(Refusal::GroupTooLarge { limit: limits::GROUP_MEMBER_BYTES_MAX })),
+        ("b", 1, None),
+        ("c", 1, Some(Refusal::ShardTooLarge { limit: limits::SHARD_MEMBER_BYTES_MAX })),
+        ("a", 1, None),
+    ] {
+        assert_eq!(update_group(&mut groups, name, large(number), Vec::new()).0.err(), refusal);
+    }
+
+    let fence = Command::Reset { group: group("a"), offsets: Vec::new(), fence: true };
+    assert!(groups.apply(TimestampMs::new(0), fence).0.is_ok());
+    assert!(update_group(&mut groups, "c", large(1), Vec::new()).0.is_ok());
 }
