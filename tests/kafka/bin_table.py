@@ -164,7 +164,8 @@ GROUPS = [
 ]
 
 SHARE_FROM_START = "kafka-configs --alter --group {it} --add-config share.auto.offset.reset=earliest"
-SHARE_CONSUMER = "kafka-console-share-consumer --topic {it} --group {it} --max-messages 3"
+# After a fatal error, the client can sleep until the timeout of its poll.
+SHARE_CONSUMER = "kafka-console-share-consumer --topic {it} --group {it} --max-messages 3 --timeout-ms 30000"
 NO_SHARING = "does not support the share group protocol"
 STREAMS = "kafka-streams-groups --group {it}"
 

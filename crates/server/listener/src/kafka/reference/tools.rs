@@ -23,7 +23,8 @@ alter`, `quipu config show`, `quipu quota`, `quipu token create`, `quipu node lo
 | `kafka-console-consumer.sh`, `kafka-verifiable-consumer.sh` | They work. | `quipu sub` |
 | `kafka-console-producer.sh`, `kafka-verifiable-producer.sh` | They work. | `quipu pub` |
 | `kafka-console-share-consumer.sh`, `kafka-verifiable-share-consumer.sh` | They print an error, \
-because there are no share groups. | `quipu queue run` |
+because there are no share groups. The first may then wait until `--timeout-ms`. | \
+`quipu queue run` |
 | `kafka-consumer-groups.sh`, `kafka-groups.sh` | They work. | `quipu group` |
 | `kafka-consumer-perf-test.sh`, `kafka-producer-perf-test.sh`, `kafka-e2e-latency.sh`, \
 `trogdor.sh` | They work. | `quipu bench` |
