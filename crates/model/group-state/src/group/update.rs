@@ -159,6 +159,10 @@ impl Group {
         let change = match predecessor.map(|holder| holder.id().clone()) {
             Some(holder) => {
                 self.members.remove(&holder);
+                // Otherwise repeated restarts could keep a former topic from its subscribers.
+                let topics: BTreeSet<TopicId> = join.resolved.iter().copied().collect();
+                self.owners
+                    .retain(|it, owner| owner.member != holder || topics.contains(&it.topic));
                 self.inherit(&holder, &id, epoch);
                 for member in self.target.values_mut().filter(|member| **member == holder) {
                     *member = id.clone();

@@ -139,6 +139,9 @@ impl ModelGroup {
             };
             if let Some(holder) = self.members.iter().find(holds).map(|(id, _)| id.clone()) {
                 self.hand_over(&holder, &join.member);
+                self.owners.retain(|id, owner| {
+                    owner.0 != join.member || join.resolved.contains(&id.topic)
+                });
             }
             let (instance, reads) = (join.instance.clone(), join.resolved.iter().copied());
             let (joined, reads) = (self.epoch, reads.collect());
