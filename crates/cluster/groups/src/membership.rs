@@ -374,6 +374,16 @@ impl Membership {
         Ok(HeartbeatOutcome::Stayed)
     }
 
+    /// Gives the member only its session timeout to release revoked partitions, if it may no longer
+    /// read one of their topics.
+    pub fn limit_release_time(&self, is_unreadable: impl Fn(TopicId) -> bool) {
+        let owned =
+            self.shard.groups().read(|groups| groups.group(&self.group)?.assignment(&self.member));
+        let is_denied =
+            owned.is_some_and(|it| it.revoking.iter().any(|id| is_unreadable(id.topic)));
+        self.coordinator.sessions.set_denied(&self.group, &self.member, is_denied);
+    }
+
     fn check_leads(&self) -> Result<(), GroupError> {
         self.coordinator.node.led_shard(self.shard.id()).map(drop).map_err(GroupError::from)
     }

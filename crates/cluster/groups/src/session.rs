@@ -34,6 +34,8 @@ pub(crate) struct Session {
     /// If the member still holds revoked partitions: the group epoch in which they were revoked,
     /// and when this node started waiting for their release.
     revoked: Option<(GroupEpoch, Duration)>,
+    /// Whether the member holds revoked partitions that it may no longer read.
+    is_denied: bool,
     /// The last numbered offset commit that this node accepted from the member.
     last_commit: Option<CommitOrder>,
 }
@@ -166,7 +168,8 @@ impl Session {
 
     /// Whether the member has kept revoked partitions for too long.
     fn is_release_overdue(&self, now: Duration, release_timeout: Duration) -> bool {
-        self.revoked.is_some_and(|(_, since)| now.saturating_sub(since) > release_timeout)
+        let timeout = if self.is_denied { self.timeout } else { release_timeout };
+        self.revoked.is_some_and(|(_, since)| now.saturating_sub(since) > timeout)
     }
 }
 
@@ -187,9 +190,9 @@ impl Sessions {
             // Keep `last_commit`, because a delayed commit can arrive after the member's old stream
             // has ended. Keep `revoked`, so that a member cannot hold revoked partitions
             // indefinitely by reconnecting.
-            let Session { last_commit, revoked, .. } =
+            let Session { last_commit, revoked, is_denied, .. } =
                 members.get(member).copied().unwrap_or_default();
-            members.insert(member.clone(), Session { last_commit, revoked, ..session });
+            members.insert(member.clone(), Session { last_commit, revoked, is_denied, ..session });
         }
     }
 
@@ -253,6 +256,13 @@ impl Sessions {
         session.last_heartbeat = now;
         session.timeout = Duration::from_millis(u64::from(member.session_timeout_ms()));
         session.disconnected_at = None;
+    }
+
+    pub(crate) fn set_denied(&self, group: &GroupName, member: &MemberId, is_denied: bool) {
+        let mut groups = self.lock();
+        if let Some(session) = groups.get_mut(group).and_then(|members| members.get_mut(member)) {
+            session.is_denied = is_denied;
+        }
     }
 
     /// Records that a stream ended. If the client closed the connection, `disconnected_at` is the
@@ -388,6 +398,21 @@ mod tests {
     fn limits(revoked: Option<u64>) -> SessionLimits {
         let revoked = revoked.map(GroupEpoch::new);
         SessionLimits { timeout: at(45), outlives_stream: false, release_timeout: at(60), revoked }
+    }
+
+    #[test]
+    fn a_denied_member_has_only_its_session_timeout_to_release() {
+        let (group, member) = names();
+        let sessions = Sessions::default();
+        let reconnect = |now| {
+            sessions.open(&group, &member, session(now, now));
+            let members = std::iter::once((member.clone(), limits(Some(2))));
+            sessions.review(&group, members, at(now), Timers::Continue)
+        };
+        assert!(reconnect(0).is_empty());
+        sessions.set_denied(&group, &member, true);
+        assert!(reconnect(45).is_empty());
+        assert_eq!(reconnect(46), [(member.clone(), Overdue::Holding)]);
     }
 
     #[test]

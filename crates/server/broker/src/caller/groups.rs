@@ -75,10 +75,9 @@ impl Rights<'_> {
             && topics.iter().all(|id| self.name_of(*id).is_some_and(may_read))
     }
 
-    /// Those of the topics that exist, and on which the caller lacks `subscribe`.
-    fn unreadable(&self, topics: BTreeSet<TopicId>) -> Vec<TopicId> {
-        let is_denied = |name: &str| !self.allows(Action::Subscribe, name);
-        topics.into_iter().filter(|id| self.name_of(*id).is_some_and(is_denied)).collect()
+    /// Whether the topic exists, and the caller lacks `subscribe` on it.
+    fn is_unreadable(&self, topic: TopicId) -> bool {
+        self.name_of(topic).is_some_and(|name| !self.allows(Action::Subscribe, name))
     }
 
     fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
@@ -121,6 +120,8 @@ impl Caller {
 
         self.add_owner(&mut command.subscription.host);
         let membership = self.groups().join_group(command).await?;
+        let rights = self.rights().map_err(refused)?;
+        membership.limit_release_time(|topic| rights.is_unreadable(topic));
         Ok(Member { caller: self.clone(), membership, group, wanted, limited_at })
     }
 
@@ -374,7 +375,9 @@ impl Caller {
 
         // A member gets one session to release the topics that it may no longer read. Neither its
         // rebalance timeout nor a repeated join may keep them from the other members.
-        let denied = self.rights().map_err(refused)?.unreadable(checked.owned_topics());
+        let rights = self.rights().map_err(refused)?;
+        let owned = checked.owned_topics();
+        let denied: Vec<_> = owned.into_iter().filter(|id| rights.is_unreadable(*id)).collect();
         if !denied.is_empty() {
             if is_join {
                 self.require_topics(Action::Subscribe, denied).await?;
@@ -553,6 +556,10 @@ impl Member {
             beat.wanted = Some(self.caller.allowed_selection(&self.group, &wanted).await?);
             self.wanted = wanted;
             self.limited_at = version;
+        }
+
+        if let Ok(rights) = self.caller.rights() {
+            self.membership.limit_release_time(|topic| rights.is_unreadable(topic));
         }
         self.membership.handle_heartbeat(beat).await
     }
