@@ -6,6 +6,7 @@
 //! with its owner until the owner confirms its release. Two members therefore never own the same
 //! partition, and members whose partitions do not move are not interrupted.
 //!
+//! A member is a Quipu client, or a Kafka client with `group.protocol=consumer`.
 //! Kafka's older protocol for groups is in [`classic`]. Transactional ids are stored with the
 //! groups, in [`transactions`].
 //!
@@ -17,10 +18,11 @@
 //! - A partition is reassigned only after its owner has released it, left the group or timed out.
 //! - A position changes only when the partition's owner commits, or through a commit or reset while
 //!   the group has no members. It is deleted with its group or topic, or on request while no member
-//!   subscribes to its topic.
-//! - A transaction passes the same check when it *stages* a position, but need not name a member if
-//!   the group has Kafka clients. The group keeps a staged position apart until it receives the
-//!   result of the transaction.
+//!   subscribes to its topic. As the one exception, a Kafka member may commit *late*, in a partition
+//!   that it does not own. That never moves a position back.
+//! - A transaction passes the same check when it *stages* a position, and cannot be late. It need
+//!   not name a member if the group has Kafka clients. The group keeps a staged position apart until
+//!   it receives the result of the transaction.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
 mod assignor;
