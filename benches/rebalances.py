@@ -96,7 +96,10 @@ class System:
         self.group.settle()
         # The next change must occur at a random point between two heartbeats.
         time.sleep(self.delays.uniform(0, groups.HEARTBEAT_MS / 1000))
-        return began, now()
+        ended = now()
+        # Otherwise, the pause that the next change causes would begin before `ended`.
+        self.group.wait_for_reads()
+        return began, ended
 
     def run_round(self) -> None:
         began = now()
@@ -106,7 +109,6 @@ class System:
         writer = self.start_writer()
         windows = [("no change", self.observe(lambda: time.sleep(1)))]
         windows += [(it.__name__, self.observe(it)) for it in (self.join, self.leave, self.join, self.kill)]
-        self.group.wait_for_reads()
         writer.kill()
 
         seconds = (now() - began) / 1e6
