@@ -222,7 +222,12 @@ impl Coordinator {
 
         let now = self.node.clock.monotonic();
         let session = Session::new(now, session_timeout, stream);
-        self.sessions.open(&group, &member, session);
+        if command.epoch == 0 {
+            self.sessions.open(&group, &member, session);
+        } else {
+            self.sessions.resume(&group, &member, session);
+        }
+
         let mut membership = Membership {
             coordinator: Arc::clone(self),
             changes: shard.groups().changes(&group),
@@ -240,9 +245,9 @@ impl Coordinator {
         };
 
         if command.epoch > 0 {
-            let wanted = Some(command.subscription.wanted);
+            membership.resubscribe(command.subscription.wanted).await?;
             let held = Some(command.held);
-            let beat = Heartbeat { epoch: command.epoch, wanted, held, leaving: None };
+            let beat = Heartbeat { epoch: command.epoch, wanted: None, held, leaving: None };
             membership.handle_heartbeat(beat).await?;
         }
         Ok(membership)
@@ -421,6 +426,16 @@ impl Membership {
             self.coordinator.sessions.remove(&self.group, &self.member);
         }
         Ok(())
+    }
+
+    /// Applies the subscription with which the member resumes, without extending its session.
+    async fn resubscribe(&self, wanted: TopicSelection) -> Result<(), GroupError> {
+        self.wait_for_quorum().await?;
+        let session = self.coordinator.sessions.get(&self.group, &self.member);
+        if session.and_then(|it| it.stream) != Some(self.stream) {
+            return Err(GroupError::Superseded { member: self.member.to_string() });
+        }
+        self.update_subscription(wanted).await
     }
 
     /// Updates the subscription if it has changed.

@@ -196,6 +196,13 @@ impl Sessions {
         }
     }
 
+    /// Like [`Self::open`], but does not extend an existing session. A member could otherwise keep
+    /// its partitions by repeating a request that is rejected.
+    pub(crate) fn resume(&self, group: &GroupName, member: &MemberId, session: Session) {
+        let Session { last_heartbeat, .. } = self.get(group, member).unwrap_or(session);
+        self.open(group, member, Session { last_heartbeat, ..session });
+    }
+
     /// Calls `propose` unless this or a later commit of the member was already accepted. The lock
     /// is held during the call, so that commits are queued in the order of their checks.
     ///
@@ -398,6 +405,18 @@ mod tests {
     fn limits(revoked: Option<u64>) -> SessionLimits {
         let revoked = revoked.map(GroupEpoch::new);
         SessionLimits { timeout: at(45), outlives_stream: false, release_timeout: at(60), revoked }
+    }
+
+    #[test]
+    fn a_resumed_stream_extends_the_session_only_with_a_heartbeat() {
+        let (group, member) = names();
+        let sessions = Sessions::default();
+        sessions.resume(&group, &member, session(10, 1));
+        sessions.resume(&group, &member, session(40, 2));
+        assert!(sessions.is_live(&group, &member, at(55)));
+        assert!(!sessions.is_live(&group, &member, at(56)));
+        assert!(sessions.record_heartbeat(&group, &member, 2, at(41)));
+        assert!(sessions.is_live(&group, &member, at(56)));
     }
 
     #[test]
