@@ -309,7 +309,9 @@ impl Sessions {
     pub(crate) fn remove_silent(&self, group: &GroupName, member: &MemberId, checked_at: Duration) {
         let mut groups = self.lock();
         let Some(members) = groups.get_mut(group) else { return };
-        members.retain(|id, session| id != member || !session.is_expired(checked_at));
+        if members.get(member).is_some_and(|session| session.is_expired(checked_at)) {
+            members.remove(member);
+        }
         if members.is_empty() {
             groups.remove(group);
         }
