@@ -111,9 +111,6 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if !group.last_change.is_empty() {
         output::note(&format!("last change: {} ({changed_at})", escaped(&group.last_change)));
     }
-    if let Some(waiting) = &group.waiting {
-        output::note(&format!("warning: {}", escaped(waiting)));
-    }
 
     print_members(global, group)?;
     print_lag(global, group)
@@ -122,6 +119,9 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
 fn print_members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&group.members);
+    }
+    if let Some(waiting) = &group.waiting {
+        output::note(&format!("warning: {}", escaped(waiting)));
     }
 
     let rows = group.members.iter().map(|member| {
