@@ -100,7 +100,7 @@ pub(crate) fn console_line(url: &str, login: Option<&str>) -> String {
 /// connects to the cluster.
 pub(crate) fn kafka_login_hint(quipu: &str, servers: &str, admin: &Bundle) -> String {
     format!(
-        "Kafka clients log in with SASL PLAIN over TLS; the password is a token of the user:\n  \
+        "Kafka clients log in with SASL PLAIN or SCRAM over TLS; the password is a token:\n  \
          kcat -L -b {servers} -X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN \\\n    \
          -X ssl.ca.location={} \\\n    \
          -X sasl.username=admin -X sasl.password=\"$({quipu} token create --user admin)\"",
