@@ -3,9 +3,11 @@
 //! This module uses no sockets and no clock. A connection is *waiting* until it is admitted. It is
 //! then *opening*, which means that the node reads from it but has not received a valid request.
 //! After its first valid request it is *open*. The number of opening connections is limited, so a
-//! thousand services that reconnect together are admitted gradually. Opening connections that send
-//! nothing are evicted in favor of waiting connections.
+//! thousand services that reconnect together are admitted gradually. At that limit, the younger
+//! half of the opening connections may be evicted in favor of waiting ones, so that a flood cannot
+//! hold every place. The older half may not, so that slow clients cannot evict each other for ever.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +18,8 @@ use quipu_types::health::Problem;
 use crate::connection_state::{ConnectionState, Reason};
 use crate::unread_responses::BUCKET_WIDTH;
 
-/// Timeout from accepting a connection to its first valid request.
+/// Timeout from admitting a connection to its first valid request. A connection also waits at most
+/// this long to be admitted.
 pub const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(10);
 /// A connection that has been opening for this long may be evicted in favor of a waiting one. This
 /// is enough for an intercontinental handshake.
@@ -87,7 +90,6 @@ struct Waiting<S> {
 
 struct Opening {
     address: IpAddr,
-    accepted_at: Duration,
     admitted_at: Duration,
     shared_state: Arc<ConnectionState>,
 }
@@ -238,8 +240,7 @@ impl<S> Admission<S> {
         // such addresses, because the total number of opening connections is bounded.
         for _ in 0..self.round_robin.len() {
             let address = self.round_robin.pop_front()?;
-            let opening = self.addresses.get(&address).map_or(0, |entry| entry.opening);
-            if opening >= ADDRESS_OPENING_MAX {
+            if self.opening_count(address) >= ADDRESS_OPENING_MAX {
                 let Some(id) = self.evictable_connection(Some(address), now) else {
                     self.round_robin.push_back(address);
                     continue;
@@ -253,7 +254,7 @@ impl<S> Admission<S> {
 
     /// Closes the connections whose first request has timed out, and returns their number.
     pub(crate) fn expire(&mut self, now: Duration) -> usize {
-        let is_due = |accepted_at: Duration| accepted_at + FIRST_REQUEST_WAIT <= now;
+        let is_due = |since: Duration| since + FIRST_REQUEST_WAIT <= now;
         let mut expired_count = 0;
 
         while let Some((&id, oldest)) = self.waiting.first_key_value()
@@ -262,8 +263,8 @@ impl<S> Admission<S> {
             self.close(id, Reason::NoRequest);
             expired_count += 1;
         }
-        while let Some((&id, oldest)) = self.opening.first_key_value()
-            && is_due(oldest.accepted_at)
+        while let Some((&id, oldest)) = self.longest_opening(None)
+            && is_due(oldest.admitted_at)
         {
             self.close(id, Reason::NoRequest);
             expired_count += 1;
@@ -306,15 +307,15 @@ impl<S> Admission<S> {
     }
 
     /// The next time at which there is work to do even if no connection arrives or ends.
-    pub(crate) fn next_deadline(&self) -> Option<Duration> {
+    pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         let waiting_timeout =
             self.waiting.values().next().map(|oldest| oldest.accepted_at + FIRST_REQUEST_WAIT);
-        let opening_timeout =
-            self.opening.values().next().map(|oldest| oldest.accepted_at + FIRST_REQUEST_WAIT);
+        let admissions = || self.opening.values().map(|opening| opening.admitted_at);
+        let opening_timeout = admissions().min().map(|at| at + FIRST_REQUEST_WAIT);
         let eviction = if self.waiting.is_empty() {
             None
         } else {
-            self.opening.values().map(|opening| opening.admitted_at + OPENING_TIME_MIN).min()
+            admissions().map(|at| at + OPENING_TIME_MIN).filter(|at| *at > now).min()
         };
         let sweep = if self.open.is_empty() { None } else { Some(self.swept_at + BUCKET_WIDTH) };
 
@@ -369,26 +370,39 @@ impl<S> Admission<S> {
             self.round_robin.push_back(address);
         }
 
-        let Waiting { address, accepted_at, socket } = self.waiting.remove(&id)?;
+        let Waiting { address, socket, .. } = self.waiting.remove(&id)?;
         let shared_state = Arc::new(ConnectionState::default());
-        let opening = Opening {
-            address,
-            accepted_at,
-            admitted_at: now,
-            shared_state: Arc::clone(&shared_state),
-        };
+        let opening =
+            Opening { address, admitted_at: now, shared_state: Arc::clone(&shared_state) };
         self.opening.insert(id, opening);
         Some(AdmittedConnection { id, socket, shared_state })
     }
 
-    /// The connection that has been opening longest, provided that it has been opening for at least
-    /// `OPENING_TIME_MIN`.
+    fn opening_count(&self, address: IpAddr) -> usize {
+        self.addresses.get(&address).map_or(0, |entry| entry.opening)
+    }
+
+    /// A connection of the younger half that has been opening for at least `OPENING_TIME_MIN`: the
+    /// oldest one from the address with the most opening connections.
     fn evictable_connection(&self, only_from: Option<IpAddr>, now: Duration) -> Option<Id> {
-        let (id, opening) = self.longest_opening(only_from)?;
-        if opening.admitted_at + OPENING_TIME_MIN > now {
+        let places = if only_from.is_some() { ADDRESS_OPENING_MAX } else { OPENING_MAX };
+        let mut slow: Vec<(Duration, Id, IpAddr)> = self
+            .opening
+            .iter()
+            .filter(|(_, opening)| only_from.is_none_or(|address| opening.address == address))
+            .filter(|(_, opening)| opening.admitted_at + OPENING_TIME_MIN <= now)
+            .map(|(id, opening)| (opening.admitted_at, *id, opening.address))
+            .collect();
+        let kept_count = places / 2;
+        if slow.len() <= kept_count {
             return None;
         }
-        Some(*id)
+
+        slow.sort_unstable();
+        slow.into_iter()
+            .skip(kept_count)
+            .min_by_key(|(_, _, address)| Reverse(self.opening_count(*address)))
+            .map(|(_, id, _)| id)
     }
 
     /// The connection that has been opening longest, or else the one that has been waiting longest.

@@ -187,7 +187,7 @@ impl Registry {
         self.metrics.set_counts(admission.counts());
         NextStep {
             admitted,
-            deadline: admission.next_deadline(),
+            deadline: admission.next_deadline(now),
             may_accept: admission.may_accept(),
         }
     }

@@ -116,7 +116,7 @@ fn ten_thousand_silent_connections_delay_a_client_by_less_than_a_second() {
     port.arrive(address(77), "client", NOW).unwrap();
     assert!(port.admit_next(NOW).is_none(), "opening connections are not evicted immediately");
     let now = NOW + Duration::from_millis(500);
-    assert_eq!(port.next_deadline(), Some(now));
+    assert_eq!(port.next_deadline(NOW), Some(now));
     let admitted = serve(&mut port, now);
     assert!(
         admitted.iter().any(|connection| connection.socket == "client"),
@@ -124,6 +124,54 @@ fn ten_thousand_silent_connections_delay_a_client_by_less_than_a_second() {
     );
     assert_eq!(closed(&silent), vec![Reason::Evicted; admitted.len()]);
     assert_eq!(port.counts().opening, OPENING_MAX);
+    assert_eq!(port.next_deadline(now), Some(now + OPENING_TIME_MIN), "the port does not spin");
+}
+
+#[test]
+fn slow_clients_that_reconnect_at_once_all_log_in() {
+    for (clients, addresses, login_seconds) in
+        [(300, 1, 2), (900, 1, 8), (600, 6, 3), (600, 600, 3)]
+    {
+        let mut port = port(10_000, 1_000);
+        let login = Duration::from_secs(login_seconds);
+        let mut now = NOW;
+        while port.counts().open < clients {
+            assert!(now < NOW + login * 40, "{addresses} addresses: {:?}", port.counts());
+            port.expire(now);
+            for from in (0..addresses).map(address) {
+                let connected = port.addresses.get(&from).map_or(0, |entry| entry.connections);
+                for _ in connected..clients / addresses {
+                    port.arrive(from, "", now).unwrap();
+                }
+            }
+            serve(&mut port, now);
+
+            now += OPENING_TIME_MIN;
+            while let Some((&id, oldest)) = port.longest_opening(None)
+                && oldest.admitted_at + login <= now
+            {
+                port.record_opened(id);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_flood_gives_way_before_a_slow_client_from_another_address() {
+    let mut port = port(10_000, 1_000);
+    for last in 0..OPENING_MAX / 2 {
+        port.arrive(address(last % 10), "silent", NOW).unwrap();
+    }
+    port.arrive(address(77), "client", NOW).unwrap();
+    for last in 0..200 {
+        port.arrive(address(last % 10), "silent", NOW).unwrap();
+    }
+    let admitted = serve(&mut port, NOW);
+
+    assert!(!serve(&mut port, NOW + OPENING_TIME_MIN).is_empty());
+
+    let client = admitted.iter().find(|connection| connection.socket == "client").unwrap();
+    assert_eq!(client.shared_state.close_reason(), None);
 }
 
 #[test]
