@@ -147,7 +147,7 @@ fn a_partition_moves_only_after_its_owner_has_taken_and_released_it() {
     assert_eq!(bench.beat(1, Some(&[])), "1 [0, 1]", "a delayed request");
     bench.connection = None;
     assert_eq!(bench.beat(2, None), "list?");
-    assert_eq!(bench.beat(2, Some(&[0])), "2 released");
+    assert_eq!(bench.beat(2, Some(&[0])), "2 [0] released", "repeated on a new connection");
     assert_eq!(bench.beat(2, None), "2");
     assert_eq!(bench.group().assignment(&id("b")).unwrap().assigned.len(), 1);
 }
