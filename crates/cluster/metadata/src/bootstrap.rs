@@ -341,7 +341,10 @@ impl Node {
             others.contains(&peer.node)
                 && peer.rejected_by.as_ref().is_some_and(Rejection::is_final)
         });
-        let is_removed = rejecting_peers.iter().all(PeerStatus::reports_removal);
+        let is_removed = rejecting_peers.iter().any(PeerStatus::reports_removal);
+        if is_removed {
+            rejecting_peers.retain(PeerStatus::reports_removal);
+        }
         let rejections: Vec<(NodeId, Rejection)> = rejecting_peers
             .into_iter()
             .filter_map(|peer| Some((peer.node, peer.rejected_by?)))
@@ -404,19 +407,20 @@ enum NodeStage {
     /// The node is serving. It stops only if the peers that reject it are a majority of the whole
     /// cluster. The size of the cluster includes this node.
     Serving,
-    /// The peers report that the node was removed, so it no longer counts as part of the cluster.
-    /// It receives no more metadata, and must not serve clients with outdated users and rules.
+    /// A peer reports that the node was removed. It receives no more metadata, and must not serve
+    /// clients with outdated users and rules. One report is enough, because a removal is committed
+    /// and final, and the peers that were removed at the same time do not know of it.
     Removed,
 }
 
 impl NodeStage {
     /// Whether `rejections` out of `others` peers are enough to stop this node.
     const fn must_stop(self, rejections: usize, others: usize) -> bool {
-        let counted_nodes = match self {
-            Self::Starting | Self::Removed => others,
-            Self::Serving => others + 1,
-        };
-        2 * rejections > counted_nodes
+        match self {
+            Self::Starting => 2 * rejections > others,
+            Self::Serving => 2 * rejections > others + 1,
+            Self::Removed => rejections > 0,
+        }
     }
 }
 
@@ -461,7 +465,9 @@ mod tests {
     #[test]
     fn a_removed_node_stops_even_if_only_one_node_remains() {
         let removed = NodeStage::Removed;
-        assert!(removed.must_stop(1, 1) && removed.must_stop(2, 3));
-        assert!(!removed.must_stop(0, 0) && !removed.must_stop(1, 2));
+        for removed_with_it in 0..5 {
+            assert!(removed.must_stop(1, 1 + removed_with_it));
+            assert!(!removed.must_stop(0, 1 + removed_with_it));
+        }
     }
 }
