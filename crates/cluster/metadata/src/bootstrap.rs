@@ -378,7 +378,8 @@ impl Node {
     }
 
     /// The peers whose rejections count: current members and nodes in the bootstrap list, except
-    /// removed nodes. A node without a cluster also counts every peer that treats it as a member.
+    /// removed and expelled ones. A node without a cluster also counts every peer that treats it as
+    /// a member.
     fn other_nodes(&self, image: &Image) -> BTreeSet<NodeId> {
         let configured = self.settings.bootstrap.iter().map(|(node, _)| *node);
         let mut others: BTreeSet<NodeId> = configured.chain(image.nodes.keys().copied()).collect();
@@ -386,7 +387,7 @@ impl Node {
             others.extend(self.consensus.peers().into_iter().map(|peer| peer.node));
         }
         let own_id = self.identity.node();
-        others.retain(|node| *node != own_id && !image.removed.contains_key(node));
+        others.retain(|node| *node != own_id && !image.is_shut_out(*node));
         others
     }
 }
