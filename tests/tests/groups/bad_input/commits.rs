@@ -58,7 +58,7 @@ async fn of_members(bench: &Bench, catalogue: &mut Catalogue, epoch: u64) {
             by("ghost", 1),
             (UnknownMember, "does not know member ghost: it expired").into(),
         ),
-        ("a bad member id", by("a/b", 1), (InvalidGroup, "member_id: it has '/' at byte 1").into()),
+        ("a bad member id", by("a b", 1), (InvalidGroup, "member_id: it has ' ' at byte 1").into()),
         ("a long member id", by(&long, 1), (InvalidGroup, "member_id: it has 301 bytes").into()),
         ("the next epoch", by("one", epoch + 1), (StaleMemberEpoch, future(epoch + 1)).into()),
         (
