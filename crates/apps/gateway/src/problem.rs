@@ -36,6 +36,7 @@ const STATUSES: &[(ErrorCode, StatusCode)] = &[
     (ErrorCode::DataCorrupt, StatusCode::INTERNAL_SERVER_ERROR),
     (ErrorCode::Internal, StatusCode::INTERNAL_SERVER_ERROR),
     (ErrorCode::StorageFull, StatusCode::SERVICE_UNAVAILABLE),
+    (ErrorCode::ArchiveUnavailable, StatusCode::SERVICE_UNAVAILABLE),
     (ErrorCode::AuditFull, StatusCode::SERVICE_UNAVAILABLE),
 ];
 

@@ -12,6 +12,10 @@ use quipu_types::TimestampMs;
 
 use crate::{Error, ErrorKind};
 
+/// A write takes the first free number for its temporary file, so a number above 1 needs several
+/// unfinished writes of one name.
+const TEMPORARY_NUMBER_MAX: u32 = 8;
+
 /// The directory that a location names, or `None` for S3.
 pub(crate) fn path_of(location: &str) -> Result<Option<PathBuf>, Error> {
     match location.split_once("://") {
@@ -36,18 +40,19 @@ fn is_remote(location: &str) -> bool {
 }
 
 pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, Error> {
-    if let Err(cause) = fs::read_dir(path) {
-        let error = Error::of("open", location, &cause);
-        if !error.is_not_found() {
-            return Err(error);
-        }
-        let why = "the directory does not exist; check the path, and that its volume is mounted";
-        return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
-    }
+    fs::read_dir(path).map_err(|cause| open_error(location, &cause))?;
 
     let store = LocalFileSystem::new_with_prefix(path)
         .map_err(|cause| Error::of("open", location, &cause))?;
     Ok(Arc::new(store.with_fsync(true)))
+}
+
+pub(crate) fn open_error(location: &str, cause: &io::Error) -> Error {
+    if cause.kind() != io::ErrorKind::NotFound {
+        return Error::of("open", location, cause);
+    }
+    let why = "the directory does not exist; check the path, and that its volume is mounted";
+    Error::new(ErrorKind::NoLocation, "open", location, why)
 }
 
 /// Creates a directory durably. Only its owner and group have access, because it will hold events.
@@ -61,6 +66,27 @@ pub(crate) fn create(path: &Path) -> io::Result<()> {
     // A new directory is durable once its parent is flushed.
     for parent in path.ancestors().skip(1).take(missing_levels) {
         File::open(parent)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Durably deletes a file and its temporary files, and then the empty folders between it and `root`.
+pub(crate) fn purge(root: &Path, file: &Path) -> io::Result<()> {
+    // The temporary files are first, so that a write in progress cannot complete afterwards.
+    for number in 1..=TEMPORARY_NUMBER_MAX {
+        let mut temporary = file.as_os_str().to_owned();
+        temporary.push(format!("#{number}"));
+        ignore_missing(fs::remove_file(temporary))?;
+    }
+    ignore_missing(fs::remove_file(file))?;
+
+    let parent = file.parent().unwrap_or(root);
+    ignore_missing(File::open(parent).and_then(|folder| folder.sync_all()))?;
+
+    for folder in parent.ancestors() {
+        if folder == root || fs::remove_dir(folder).is_err() {
+            break;
+        }
     }
     Ok(())
 }

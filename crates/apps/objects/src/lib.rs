@@ -1,4 +1,4 @@
-//! Named objects in a directory or an S3 bucket, for backups and sinks.
+//! Named objects in a directory or an S3 bucket, for backups, sinks and the archive.
 //!
 //! - An object is visible completely or not at all, and is durable when its write returns.
 //! - Every error names the location and says what to do.

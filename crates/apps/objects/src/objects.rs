@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use quipu_types::TimestampMs;
 
 use crate::ignored::Ignored;
-use crate::walk::{self, Walk};
+use crate::walk::{self, Scope, Walk};
 use crate::{Error, ErrorKind, directory, s3};
 
 /// A directory, or a prefix in an S3 bucket. Names are relative to it, with `/` between their parts.
@@ -63,6 +64,14 @@ impl Objects {
         Self::open(location).await
     }
 
+    /// Checks that a directory still exists. Otherwise its objects would appear to be deleted, and a
+    /// write would create it again. S3 reports a missing bucket by itself.
+    pub async fn check_directory(&self) -> Result<(), Error> {
+        let Some(root) = self.directory.clone() else { return Ok(()) };
+        let found = blocking(move || root.metadata()).await;
+        found.map(drop).map_err(|cause| directory::open_error(&self.location, &cause))
+    }
+
     /// Calls `warn` once for each file that a listing or a caller ignores.
     #[must_use]
     pub fn on_ignored(self, warn: impl Fn(&str) + Send + Sync + 'static) -> Self {
@@ -102,12 +111,7 @@ impl Objects {
 
     /// Reads an object, unless it is larger than `bytes_max`.
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, Error> {
-        if let Some(file) = self.local_path(name)?
-            && blocking(move || Ok(walk::is_special(&file))).await.unwrap_or(false)
-        {
-            let why = "it is not a regular file; remove it";
-            return Err(Error::new(ErrorKind::NotFound, "read", &self.url(name), why));
-        }
+        self.check_regular(name).await?;
 
         let read_error = |cause: object_store::Error| self.error("read", name, &cause);
         let object = self.store.get(&self.path(name)?).await.map_err(read_error)?;
@@ -123,6 +127,26 @@ impl Objects {
         object.bytes().await.map_err(read_error)
     }
 
+    /// Reads a range that is not empty. Returns fewer bytes, or none, if the object ends earlier.
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, Error> {
+        self.check_regular(name).await?;
+
+        let start = range.start;
+        let error = match self.store.get_range(&self.path(name)?, range).await {
+            Ok(content) => return Ok(content),
+            Err(cause) => self.error("read", name, &cause),
+        };
+
+        // `object_store` has no distinct error for a range that starts beyond the object.
+        if error.kind() == ErrorKind::Other
+            && let Ok(Some(object)) = self.head(name).await
+            && object.bytes <= start
+        {
+            return Ok(Bytes::new());
+        }
+        Err(error)
+    }
+
     /// The size and time of an object, if it exists.
     pub async fn head(&self, name: &str) -> Result<Option<Entry>, Error> {
         match self.store.head(&self.path(name)?).await {
@@ -136,6 +160,16 @@ impl Objects {
 
     /// All objects below the folder `prefix`, at any depth and in any order.
     pub fn list(&self, prefix: &str) -> BoxStream<'static, Result<Entry, Error>> {
+        self.listing(prefix, Scope::Usable)
+    }
+
+    /// Like [`Self::list`], for a caller that must find all data. An unfinished write appears under
+    /// the name of its object, and an unreadable folder is an error.
+    pub fn list_everything(&self, prefix: &str) -> BoxStream<'static, Result<Entry, Error>> {
+        self.listing(prefix, Scope::Everything)
+    }
+
+    fn listing(&self, prefix: &str, scope: Scope) -> BoxStream<'static, Result<Entry, Error>> {
         let path = match self.path(prefix) {
             Ok(path) => path,
             Err(error) => return stream::iter([Err(error)]).boxed(),
@@ -147,7 +181,7 @@ impl Objects {
         };
 
         let objects = self.clone();
-        stream::once(blocking(move || Walk::start(objects, root, &String::from(path))))
+        stream::once(blocking(move || Walk::start(objects, root, &String::from(path), scope)))
             .map_ok(entries_of)
             .try_flatten()
             .map_err(move |cause| Error::of("list", &url, &cause))
@@ -177,6 +211,16 @@ impl Objects {
         }
     }
 
+    /// Like [`Self::delete`], but durable. It also deletes unfinished writes of the object, and the
+    /// folders that become empty.
+    pub async fn purge(&self, name: &str) -> Result<(), Error> {
+        let Some(root) = self.directory.clone() else { return self.delete(name).await };
+        let file = root.join(String::from(self.path(name)?));
+        blocking(move || directory::purge(&root, &file))
+            .await
+            .map_err(|cause| Error::of("delete", &self.url(name), &cause))
+    }
+
     /// Deletes the temporary files below `prefix` that were last written before `before`. A process
     /// that is killed during a write to a directory leaves one, and listings do not show it.
     pub async fn delete_partial(&self, prefix: &str, before: TimestampMs) -> Result<(), Error> {
@@ -184,6 +228,16 @@ impl Objects {
         blocking(move || directory::delete_partial(&folder, before))
             .await
             .map_err(|cause| Error::of("delete temporary files in", &self.url(prefix), &cause))
+    }
+
+    async fn check_regular(&self, name: &str) -> Result<(), Error> {
+        if let Some(file) = self.local_path(name)?
+            && blocking(move || Ok(walk::is_special(&file))).await.unwrap_or(false)
+        {
+            let why = "it is not a regular file; remove it";
+            return Err(Error::new(ErrorKind::NotFound, "read", &self.url(name), why));
+        }
+        Ok(())
     }
 
     /// Rejects `..`, so that a name from a damaged manifest cannot leave the location.

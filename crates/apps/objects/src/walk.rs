@@ -17,16 +17,31 @@ const PAGE_ENTRIES: usize = 1_024;
 /// Each level keeps a folder open.
 const DEPTH_MAX: usize = 12;
 
+/// What a listing includes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The complete objects in readable folders.
+    Usable,
+    /// Unfinished writes too. An unreadable folder is an error.
+    Everything,
+}
+
 pub(crate) struct Walk {
     objects: Objects,
     root: PathBuf,
+    scope: Scope,
     open_folders: Vec<ReadDir>,
 }
 
 impl Walk {
-    pub(crate) fn start(objects: Objects, root: PathBuf, prefix: &str) -> io::Result<Self> {
+    pub(crate) fn start(
+        objects: Objects,
+        root: PathBuf,
+        prefix: &str,
+        scope: Scope,
+    ) -> io::Result<Self> {
         let open_folders = Vec::from_iter(open(&root.join(prefix))?);
-        Ok(Self { objects, root, open_folders })
+        Ok(Self { objects, root, scope, open_folders })
     }
 
     /// The next objects and the rest of the walk, or `None` at the end.
@@ -62,6 +77,10 @@ impl Walk {
             self.objects.report_ignored(&name, "it is neither a regular file nor a link to one");
         } else if !is_temporary(&file_name) {
             return Ok(Some(entry(name, &path.metadata()?)));
+        } else if self.scope == Scope::Everything
+            && let Some((object, _)) = name.rsplit_once('#')
+        {
+            return Ok(Some(entry(object.to_owned(), &path.metadata()?)));
         }
         Ok(None)
     }
@@ -72,7 +91,9 @@ impl Walk {
             return Ok(());
         }
         match fs::read_dir(folder) {
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied && self.scope == Scope::Usable =>
+            {
                 self.objects.report_ignored(name, "this user may not read it");
             }
             result => self.open_folders.push(result?),

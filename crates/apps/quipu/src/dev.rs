@@ -1,10 +1,13 @@
 //! `quipu dev`: one node for development.
 
+use std::fs::DirBuilder;
 use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
 use quipu_cli::args::{DevArgs, Global};
 use quipu_cli::context::Entry;
 use quipu_cli::exit::{Failure, USAGE};
@@ -14,7 +17,7 @@ use quipu_server::config::{Config, ConfigError, Layers};
 use uuid::Uuid;
 
 use crate::cert::{Bundle, Ca};
-use crate::{canary, gateway, local, sample};
+use crate::{bucket, canary, gateway, local, sample};
 
 const SCRATCH_PREFIX: &str = "quipu-dev-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
@@ -49,6 +52,8 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // A node that outlived its terminal would keep its ports and its temporary data.
     config.node.stops_on_hangup = std::io::IsTerminal::is_terminal(&std::io::stderr());
 
+    let _archive = scratch.add_archive(&mut config)?;
+
     let servers = config.listeners.client_advertise.clone();
     let admin = ca.map(|ca| ca.admin());
     let entry = Entry::local(&servers, admin.as_ref().map(Bundle::credentials));
@@ -73,7 +78,8 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // The name is set once the node is ready, so that a failed start removes no context.
     let saved_context = Arc::new(OnceLock::new());
     let context_slot = Arc::clone(&saved_context);
-    let outcome = quipu_server::run(config, move |ready| {
+    let bucket = bucket::of(&config)?;
+    let outcome = quipu_server::run(config, bucket, move |ready| {
         let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, clients } =
             ready;
         let mut schemas = String::new();
@@ -200,6 +206,19 @@ impl Scratch {
         Ok(Self { dir: temporary.join(name), is_kept: false })
     }
 
+    /// Gives a node with temporary data a temporary archive, unless it has a location.
+    fn add_archive(&self, config: &mut Config) -> anyhow::Result<Option<Self>> {
+        if self.is_kept || config.archive.url.is_some() {
+            return Ok(None);
+        }
+
+        let dir = self.dir.with_added_extension("archive");
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.with_context(|| format!("create {}", dir.display()))?;
+        config.archive.url = Some(dir.display().to_string());
+        Ok(Some(Self { dir, is_kept: false }))
+    }
+
     fn describe(&self) -> String {
         if self.is_kept {
             format!("kept in {}", self.dir.display())
@@ -231,6 +250,7 @@ fn remove_abandoned(temporary: &Path) {
             // A failure only leaves files in the temporary directory.
             let _ = std::fs::remove_dir_all(entry.path());
             let _ = std::fs::remove_dir_all(entry.path().with_added_extension("certs"));
+            let _ = std::fs::remove_dir_all(entry.path().with_added_extension("archive"));
         }
     }
 }

@@ -3,6 +3,7 @@
 //! This is the only crate that uses both the server and the client. Clients of the cluster that run
 //! inside a node's process, such as the gateway and the canary, are started here.
 
+mod bucket;
 mod canary;
 mod cert;
 mod config;

@@ -6,7 +6,7 @@ use quipu_cli::args::ServeCommand;
 use quipu_cli::exit::{Failure, code_of};
 use quipu_server::Ready;
 
-use crate::{canary, config, gateway};
+use crate::{bucket, canary, config, gateway};
 
 /// Runs until a signal or a fatal error stops the node.
 pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
@@ -24,7 +24,8 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
 
     let settings = config.clone();
     let log = config.log.clone();
-    let outcome = quipu_server::run(config, move |ready| {
+    let bucket = bucket::of(&config)?;
+    let outcome = quipu_server::run(config, bucket, move |ready| {
         let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, .. } = ready;
         let schemas =
             schema_registry.map(|port| gateway::start_registry(&settings, port, &listeners));

@@ -187,6 +187,7 @@ error_codes! {
     DataCorrupt = 3006, "DATA_CORRUPT", "Stored data failed its checksum; the error names the affected range, which is never \
          served.";
     Throttled = 3007, "THROTTLED", "The caller is above one of its quotas on this node; the error names the quota and a pause.";
+    ArchiveUnavailable = 3008, "ARCHIVE_UNAVAILABLE", "The node cannot reach the archive now; the error names the location and the cause.";
     BackupPointFailed = 3101, "BACKUP_POINT_FAILED", "The shards could not all pause at the same time; the error names the shard or the node.";
     BackupPointLost = 3102, "BACKUP_POINT_LOST", "A node can no longer serve its part of the backup point; start the backup again.";
     Unauthenticated = 4001, "UNAUTHENTICATED", "The token or client certificate is missing or invalid; the node's log has the reason.";

@@ -4,6 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Section {
     Retention,
+    Archive,
     Queues,
     Publishing,
     Schemas,
@@ -12,12 +13,13 @@ pub enum Section {
 }
 
 /// Every section with its title, the most used first.
-pub const SECTIONS: [(Section, &str); 6] = [
+pub const SECTIONS: [(Section, &str); 7] = [
     (Section::Retention, "Retention"),
     (Section::Queues, "Queues and delays"),
     (Section::Publishing, "Publishing"),
     (Section::Schemas, "Schemas"),
     (Section::Compaction, "Compaction"),
+    (Section::Archive, "Archive"),
     (Section::Storage, "Storage"),
 ];
 
@@ -208,5 +210,31 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "The longest delay that the leader accepts, from any producer. `auto` is half of \
              `retention-time`, and at most 365d. 0 forbids delays. A delayed record keeps all \
              later records of its partition until it is settled.",
+    },
+    KeyDoc {
+        name: "archive",
+        section: Section::Archive,
+        values: "`on` or `off`",
+        doc: "With `on`, records are copied to the archive, and old ones are read from there. \
+             Every node needs `archive.url`. `retention-time` and `retention-bytes` include the \
+             archived records. `off` stops the uploads and deletes nothing. A topic that was ever \
+             compacted cannot be archived, nor the reverse. A policy sets this only for new topics \
+             that are not compacted.",
+    },
+    KeyDoc {
+        name: "local-retention-time",
+        section: Section::Archive,
+        values: "duration, 0 to 36500d, or `unlimited`",
+        doc: "Archived segments whose newest record is older than this are removed from the \
+             nodes' disks. Their records stay readable. A node that is low on disk space removes \
+             them earlier.",
+    },
+    KeyDoc {
+        name: "local-retention-bytes",
+        section: Section::Archive,
+        values: "size from 0, or `unlimited`",
+        doc: "The oldest archived segments of a partition are removed from the nodes' disks as \
+             long as at least this much data remains there. This limit and `local-retention-time` \
+             both apply.",
     },
 ];

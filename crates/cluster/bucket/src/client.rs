@@ -44,7 +44,15 @@ impl BucketClient {
     /// Writes an object. After an error it may exist, or appear later.
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let timeout = WRITE_TIMEOUT + transfer_time(content.len() as u64);
-        self.request("put", name, timeout, self.bucket.put(name, content)).await
+        let mut result = self.request("put", name, timeout, self.bucket.put(name, content)).await;
+
+        // A sweep has deleted the unfinished write or its empty folder. No object is damaged.
+        if let Err(error) = &mut result
+            && error.is_damage()
+        {
+            error.kind = BucketErrorKind::Unavailable;
+        }
+        result
     }
 
     /// Reads exactly a range of an object.

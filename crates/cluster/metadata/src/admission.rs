@@ -169,6 +169,7 @@ mod tests {
             rack: String::new(),
             version: String::new(),
             levels: quipu_types::LevelRange::default(),
+            has_archive: false,
             state: crate::image::NodeState::Active,
             rebuilt: None,
         };

@@ -260,6 +260,8 @@ pub enum Command {
     RecordAuditHead(quipu_audit::Head),
     /// Starts an erasure, or records its progress.
     ChangeErasure(crate::erasures::ErasureChange),
+    /// Creates the archive, or records a step of the controller's claim to it.
+    ChangeArchive(crate::archive::ArchiveChange),
     /// Records that a backup is complete.
     RecordBackup {
         /// The time of its backup point, in milliseconds since 1970.
@@ -296,6 +298,9 @@ pub struct NodeRegistration {
     pub version: String,
     /// The format levels that the node reads and writes.
     pub levels: LevelRange,
+    /// Whether the node has `archive.url`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_archive: bool,
 }
 
 /// The rebuild request of a node that cannot read its journal.
@@ -452,6 +457,8 @@ pub enum Outcome {
     ErasureChanged(u64),
     /// The time of the last backup is stored.
     BackupRecorded,
+    /// The archive's record has the change.
+    ArchiveChanged,
     /// The alias or the naming rule was changed.
     NamesChanged,
     /// The updated queue, unless it was deleted.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::announcements::Announcements;
 use crate::approval::Approval;
+use crate::archive::ArchiveRecord;
 use crate::audit::AuditHeads;
 use crate::erasures::Erasures;
 use crate::lineage::Lineage;
@@ -69,6 +70,8 @@ pub struct Image {
     pub erasures: Arc<Erasures>,
     /// The time of the last complete backup, in milliseconds since 1970.
     pub last_backup_ms: Option<i64>,
+    /// The archive, once a controller with `archive.url` has created it.
+    pub archive: Option<Arc<ArchiveRecord>>,
     /// Planned replica moves.
     pub planned: PlannedMoves,
     /// The racks whose nodes are preferred as leaders. Empty if there is no preference.
@@ -270,6 +273,9 @@ pub struct TopicRecord {
     /// superseded records they still contain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_compacted: bool,
+    /// Whether the topic is or ever was archived. It excludes `was_compacted`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_archived: bool,
     /// Partition moves in progress.
     #[serde(default, with = "crate::pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub moves: BTreeMap<PartitionIndex, PartitionMove>,
@@ -625,6 +631,7 @@ pub(crate) mod tests {
             rack: String::new(),
             version: String::new(),
             levels: LevelRange::default(),
+            has_archive: false,
             state,
             rebuilt: None,
         }
@@ -649,6 +656,7 @@ pub(crate) mod tests {
             own: BTreeSet::new(),
             lacks_nodes: false,
             was_compacted: false,
+            was_archived: false,
             restoring: None,
             lineage: None,
             moves: BTreeMap::new(),

@@ -114,6 +114,7 @@ mod tests {
             rack: none(),
             version: none(),
             levels: LevelRange::default(),
+            has_archive: false,
         })
         .encode()
     }

@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::image::{Image, TopicRecord};
-use crate::topic_config::{ConfigKey, InvalidConfig, POLICY_KEYS, Setting, TopicConfig, majority};
+use crate::topic_config::{
+    Cleanup, ConfigKey, InvalidConfig, POLICY_KEYS, Setting, TopicConfig, majority,
+};
 
 pub use pattern::{InvalidPattern, TopicPattern};
 
@@ -43,6 +45,7 @@ pub struct Creation {
     /// `replication`
     pub replication: Option<u8>,
     min_insync: Option<u8>,
+    archive: Option<bool>,
     /// `auto-create`: whether the first publisher creates the topic.
     pub auto_create: Option<bool>,
 }
@@ -57,10 +60,17 @@ impl Creation {
                 Setting::Replication(count) => creation.replication = Some(count),
                 Setting::MinInsync(count) => creation.min_insync = Some(count),
                 Setting::AutoCreate(is_on) => creation.auto_create = Some(is_on),
+                Setting::Archive(is_on) => creation.archive = Some(is_on),
                 _ => {}
             }
         }
         creation
+    }
+
+    /// Whether a topic that does not set `archive` is archived. Compacted topics are exempt, so that
+    /// a policy for `*` does not prevent their creation.
+    pub(crate) fn archives(self, cleanup: Cleanup) -> bool {
+        self.archive == Some(true) && !cleanup.is_compacted()
     }
 
     /// The `min-insync` of a new topic: the policy's value, limited to the range from a majority to
@@ -217,6 +227,10 @@ impl Image {
             // This `min-insync` was copied from a policy when the topic was created, and no policy
             // has the value any more. It is not the default, so report it as the topic's own.
             if key == ConfigKey::MinInsync && config.min_insync > majority(topic.replication) {
+                return Origin::Topic;
+            }
+            // The same holds for `archive`.
+            if key == ConfigKey::Archive && config.is_archived {
                 return Origin::Topic;
             }
             Origin::Default

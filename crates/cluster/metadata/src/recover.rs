@@ -55,6 +55,11 @@ impl Recovery {
         image.invited.clear();
         // A partition that has lost records uses their offsets again.
         Arc::make_mut(&mut image.erasures).trims = Trims::default();
+        // Without its tokens, the cluster deletes no object until `quipu archive claim`. The
+        // archive may have the only copy of a lost partition or topic.
+        if let Some(archive) = &mut image.archive {
+            Arc::make_mut(archive).tokens.clear();
+        }
 
         let registry = Arc::make_mut(&mut image.schemas);
         registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);
@@ -197,6 +202,7 @@ mod tests {
             own,
             lacks_nodes: false,
             was_compacted: false,
+            was_archived: false,
             restoring: None,
             lineage: None,
             moves: [(first, moved)].into(),

@@ -15,6 +15,7 @@ use crate::policy::{Creation, POLICIES_MAX, Policy};
 use crate::refusal::Refusal;
 use crate::topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig};
 
+mod archive;
 mod invariants;
 mod levels;
 mod moves;
@@ -119,9 +120,7 @@ fn execute(
             Outcome::TopicDeleted { id: known }
         }
         Command::AlterTopic { name, set, reset } => {
-            let topic = altered_topic(find_topic(&state.image, &name)?, &set, &reset)?;
-            state.image.insert_topic(Arc::new(topic.clone()));
-            Outcome::TopicAltered(topic)
+            Outcome::TopicAltered(alter_topic(&mut state.image, &name, &set, &reset)?)
         }
         Command::ApproveTopic { topic, ticket } => {
             Outcome::TopicAltered(approval::approve(&mut state.image, topic, ticket)?)
@@ -132,7 +131,12 @@ fn execute(
         Command::AddPartitions { topic, total, rule, down } => {
             return add_partitions(state, version, topic, total, rule, &down);
         }
-        Command::SetPolicy(policy) => Outcome::PolicySet(set_policy(&mut state.image, policy)?),
+        Command::SetPolicy(policy) => {
+            if policy.settings.contains(&Setting::Archive(true)) {
+                archive::check_location(&state.image)?;
+            }
+            Outcome::PolicySet(set_policy(&mut state.image, policy)?)
+        }
         Command::DeletePolicy { pattern } => {
             if state.image.policies.get(&pattern).is_none() {
                 return Err(Refusal::UnknownPolicy { pattern });
@@ -213,6 +217,10 @@ fn execute(
         }
         Command::ChangeErasure(change) => {
             Outcome::ErasureChanged(crate::erasures::rounds::apply(&mut state.image, change)?)
+        }
+        Command::ChangeArchive(change) => {
+            change.apply(&mut state.image.archive);
+            Outcome::ArchiveChanged
         }
         Command::FinalizeLevel { level } => {
             return levels::finalize(&mut state.image, version, level);
@@ -295,6 +303,7 @@ fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal
         rack: new.rack,
         version: new.version,
         levels: new.levels,
+        has_archive: new.has_archive,
     };
     image.nodes.insert(node, record);
     Ok(Outcome::Registered)
@@ -474,10 +483,17 @@ fn create_topic(
     for setting in &new.config {
         config.set(setting);
     }
-    let mut own = new.config.iter().map(Setting::key).collect();
+    let mut own: BTreeSet<ConfigKey> = new.config.iter().map(Setting::key).collect();
+    if !own.contains(&ConfigKey::Archive) {
+        config.is_archived = policy.archives(config.cleanup);
+    }
     config.derive_defaults(&mut own);
+
     config.check(replication)?;
     config.check_name(&new.name)?;
+    if config.is_archived {
+        archive::check_location(&state.image)?;
+    }
 
     // All checks have passed, so the state may be modified from here on.
     let partitions = place_partitions(state, replication, partition_count, rule, down);
@@ -491,6 +507,7 @@ fn create_topic(
         replication,
         lacks_nodes: chosen_replication.is_none() && replication < REPLICATION_DEFAULT,
         was_compacted: config.cleanup.is_compacted(),
+        was_archived: config.is_archived,
         restoring: None,
         lineage: None,
         config,
@@ -588,6 +605,33 @@ fn place_partitions(
     placement::partitions(rule, &loads, count)
 }
 
+fn alter_topic(
+    image: &mut Image,
+    name: &TopicName,
+    set: &[Setting],
+    reset: &[ConfigKey],
+) -> Result<TopicRecord, Refusal> {
+    let known = find_topic(image, name)?;
+    let mut topic = altered_topic(known, set, reset)?;
+
+    // A node with an outdated image must not shorten the audit log.
+    if name.as_str() == TopicName::AUDIT {
+        topic.config.retention_ms = topic.config.retention_ms.max(known.config.retention_ms);
+    }
+
+    // Tools reset every key that they do not set, which must not undo a policy's `archive`.
+    if known.config.is_archived && reset.contains(&ConfigKey::Archive) {
+        let policy = image.policies.creation(name.as_str());
+        topic.config.is_archived = policy.archives(topic.config.cleanup);
+    }
+    if topic.config.is_archived && !known.config.is_archived {
+        archive::check_location(image)?;
+    }
+
+    image.insert_topic(Arc::new(topic.clone()));
+    Ok(topic)
+}
+
 fn altered_topic(
     topic: &TopicRecord,
     set: &[Setting],
@@ -616,6 +660,7 @@ fn altered_topic(
     own.extend(set.iter().map(Setting::key));
     config.derive_defaults(&mut own);
 
+    archive::check_history(topic, &config)?;
     config.check(topic.replication)?;
     config.check_name(&topic.name)?;
     if config.cleanup.is_compacted() && !topic.queues.is_empty() {
@@ -623,7 +668,8 @@ fn altered_topic(
     }
 
     let was_compacted = topic.was_compacted || config.cleanup.is_compacted();
-    Ok(TopicRecord { config, own, was_compacted, ..topic.clone() })
+    let was_archived = topic.was_archived || config.is_archived;
+    Ok(TopicRecord { config, own, was_compacted, was_archived, ..topic.clone() })
 }
 
 /// Stores a policy. The policy is validated again, because the command may come from a different

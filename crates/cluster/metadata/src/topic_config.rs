@@ -80,6 +80,14 @@ pub struct TopicConfig {
     pub retention_waits_ms: u64,
     /// `delay-max`: the longest delay, where `None` is `auto`. Unit: milliseconds.
     pub delay_max_ms: Option<u64>,
+    /// `archive`: whether leaders upload the records to the archive.
+    pub is_archived: bool,
+    /// `local-retention-time`: how long archived records also stay on the disks; forever if `None`.
+    /// Unit: milliseconds.
+    pub local_retention_ms: Option<u64>,
+    /// `local-retention-bytes`: how much of an archived partition stays on the disks; everything if
+    /// `None`. Unit: bytes.
+    pub local_retention_bytes: Option<u64>,
     /// `kafka-texts`: see [`Self::kafka_text`].
     pub kafka_texts: Option<Arc<KafkaChange>>,
 }
@@ -152,6 +160,9 @@ impl TopicConfig {
             compression: None,
             retention_waits_ms: 7 * setting::DAY_MS,
             delay_max_ms: None,
+            is_archived: false,
+            local_retention_ms: Some(setting::DAY_MS),
+            local_retention_bytes: None,
             kafka_texts: None,
         }
     }
@@ -190,6 +201,9 @@ impl TopicConfig {
             Setting::Compression(codec) => self.compression = *codec,
             Setting::RetentionWaits(ms) => self.retention_waits_ms = *ms,
             Setting::DelayMax(ms) => self.delay_max_ms = *ms,
+            Setting::Archive(is_on) => self.is_archived = *is_on,
+            Setting::LocalRetentionTime(ms) => self.local_retention_ms = *ms,
+            Setting::LocalRetentionBytes(bytes) => self.local_retention_bytes = *bytes,
             Setting::KafkaTexts(change) => self.change_kafka_texts(change),
         }
     }
@@ -265,6 +279,11 @@ impl TopicConfig {
             ConfigKey::Compression => Setting::Compression(self.compression),
             ConfigKey::RetentionWaits => Setting::RetentionWaits(self.retention_waits_ms),
             ConfigKey::DelayMax => Setting::DelayMax(self.delay_max_ms),
+            ConfigKey::Archive => Setting::Archive(self.is_archived),
+            ConfigKey::LocalRetentionTime => Setting::LocalRetentionTime(self.local_retention_ms),
+            ConfigKey::LocalRetentionBytes => {
+                Setting::LocalRetentionBytes(self.local_retention_bytes)
+            }
             ConfigKey::KafkaTexts => {
                 Setting::KafkaTexts(self.kafka_texts.as_deref().cloned().unwrap_or_default())
             }
@@ -300,6 +319,11 @@ impl TopicConfig {
             let most = self.get(ConfigKey::CompactionLagMax).value();
             let rule = format!("expected at most compaction-lag-max, which is {most}");
             return Err(self.refuse(ConfigKey::CompactionLagMin, rule));
+        }
+
+        if self.is_archived && self.cleanup.is_compacted() {
+            let rule = "a compacted topic cannot be archived: set cleanup-policy to delete";
+            return Err(self.refuse(ConfigKey::Archive, rule.to_owned()));
         }
 
         self.check_kafka_texts()?;

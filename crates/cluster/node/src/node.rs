@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quipu_bucket::{Bucket, BucketClient};
 use quipu_consensus::Consensus;
 use quipu_metadata::{Image, Metadata};
 use quipu_runtime::{Clock, Deadline, TaskGroup};
@@ -30,6 +31,10 @@ pub struct NodeEnv {
     /// The last trusted time ([`Node::trusted_time`]) that the previous process recorded on this
     /// disk, if any.
     pub noted_time: Option<TimestampMs>,
+    /// The archive's bucket, if the node has `archive.url`.
+    pub bucket: Option<Arc<dyn Bucket>>,
+    /// The memory for archived data.
+    pub archive_cache_bytes: usize,
     /// The node's tasks.
     pub tasks: TaskGroup,
 }
@@ -50,6 +55,8 @@ pub struct Node {
     pub tasks: TaskGroup,
     /// The per-topic metrics.
     pub metrics: NodeMetrics,
+    /// The archive's bucket, if the node has `archive.url`.
+    pub bucket: Option<BucketClient>,
     pub(crate) trusted_time: TrustedTime,
     pub(crate) freshness: Freshness,
     pub(crate) unpaced_freshness: Freshness,
@@ -71,7 +78,8 @@ impl Node {
     /// of a partition and the time.
     #[must_use]
     pub fn new(env: NodeEnv) -> Arc<Self> {
-        let NodeEnv { id, consensus, metadata, shards, clock, noted_time, tasks } = env;
+        let NodeEnv { id, consensus, metadata, shards, clock, noted_time, tasks, .. } = env;
+        let bucket = env.bucket.map(|bucket| BucketClient::new(bucket, clock.clone()));
         let node = Arc::new(Self {
             id,
             consensus,
@@ -81,6 +89,7 @@ impl Node {
             clock,
             tasks: tasks.child("broker"),
             metrics: NodeMetrics::default(),
+            bucket,
             freshness: Freshness::default(),
             unpaced_freshness: Freshness::unpaced(),
             confirmation_delay: Mutex::default(),

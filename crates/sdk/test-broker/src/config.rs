@@ -10,7 +10,7 @@ use quipu_types::{ByteCount, ErrorCode, limits};
 use crate::refusal::{Refusal, Result};
 
 /// Every setting with its default on a cluster of three nodes.
-const DEFAULTS: [(&str, &str); 20] = [
+const DEFAULTS: [(&str, &str); 23] = [
     ("min-insync", "2"),
     ("min-acks", "none"),
     ("max-batch-bytes", "1048588B"),
@@ -31,6 +31,9 @@ const DEFAULTS: [(&str, &str); 20] = [
     ("compression", "producer"),
     ("retention-waits", "7d"),
     ("delay-max", "auto"),
+    ("archive", "off"),
+    ("local-retention-time", "1d"),
+    ("local-retention-bytes", "unlimited"),
 ];
 /// The settings that a store gets unless the request has them.
 const STORE_DEFAULTS: [(&str, &str); 4] = [
@@ -82,6 +85,12 @@ impl Config {
         {
             return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compressed"));
         }
+
+        let is_archived = config.explicit_values.get("archive").is_some_and(|it| it == "on");
+        if is_archived && config.requires_keys {
+            let message = "a compacted topic cannot be archived";
+            return Err(Refusal::new(ErrorCode::InvalidConfig, message));
+        }
         Ok(config)
     }
 
@@ -103,7 +112,9 @@ impl Config {
                 return Err("expected delete, compact, compact,delete or none".into());
             }
             ("streams", "on" | "off") => self.is_store = value == "on",
-            ("streams", _) => return Err("expected on or off".into()),
+            ("archive", "on" | "true") => return Ok("on".to_owned()),
+            ("archive", "off" | "false") => return Ok("off".to_owned()),
+            ("streams" | "archive", _) => return Err("expected on or off".into()),
             ("compression", "producer" | "lz4" | "zstd") => {}
             ("compression", _) => return Err("expected producer, lz4 or zstd".into()),
             ("max-batch-bytes", _) => {

@@ -475,6 +475,7 @@ mod tests {
             rack: String::new(),
             version: String::new(),
             levels: <_>::default(),
+            has_archive: false,
             state,
             rebuilt: None,
         }

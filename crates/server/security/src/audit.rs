@@ -4,6 +4,7 @@
 mod erasure;
 mod failures;
 mod recorder;
+mod settings;
 mod spool;
 mod tasks;
 mod topic;

@@ -4,6 +4,7 @@
 //! One table ([`setting::all`]) lists each key with its default, bounds and rationale.
 //! Parsing, error messages, `config check` and the reference page all use it.
 
+mod archive;
 mod http;
 mod layers;
 mod parse;
@@ -20,6 +21,7 @@ use quipu_listener::kafka::Address;
 use quipu_metadata::bootstrap::FormPermit;
 use quipu_types::{LogIndex, NodeId, ShardId};
 
+pub use archive::ArchiveConfig;
 pub use http::{HttpConfig, OidcConfig};
 pub use layers::{ConfigError, Layers, Origin, Resolved};
 pub use security::{PortConfig, SecretSource, SecurityConfig, check_cluster_name};
@@ -43,6 +45,8 @@ pub struct Config {
     pub journal: JournalConfig,
     /// `storage.*`
     pub storage: StorageConfig,
+    /// `archive.*`
+    pub archive: ArchiveConfig,
     /// `raft.*`
     pub raft: RaftConfig,
     /// `limits.*`

@@ -31,9 +31,11 @@ mod spans;
 pub mod startup;
 pub mod telemetry;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quipu_bucket::Bucket;
 use quipu_listener::kafka::Address;
 use quipu_runtime::{Clock, Fatal, StopReason, TaskGroup};
 
@@ -72,10 +74,15 @@ pub struct Ready {
 
 /// Runs a node until a signal or a fatal error stops it. `on_ready` is called once, when clients
 /// can be served. A node that must join anew executes the command of this process again.
+/// `bucket` is the location that `archive.url` names.
 ///
 /// # Errors
 /// The reason why the node could not start or continue.
-pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> anyhow::Result<()> {
+pub fn run(
+    config: Config,
+    bucket: Option<Arc<dyn Bucket>>,
+    on_ready: impl FnOnce(Ready) + Send + 'static,
+) -> anyhow::Result<()> {
     telemetry::start_logging(&config.log)?;
     if let Some(armed) = std::env::var_os(quipu_failpoint::VARIABLE) {
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
@@ -88,7 +95,7 @@ pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> any
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(run_node(config, on_ready));
+    let outcome = runtime.block_on(run_node(config, bucket, on_ready));
     // Remaining blocking work must not delay the exit.
     runtime.shutdown_timeout(RUNTIME_TIMEOUT);
     outcome
@@ -96,6 +103,7 @@ pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> any
 
 async fn run_node(
     config: Config,
+    bucket: Option<Arc<dyn Bucket>>,
     on_ready: impl FnOnce(Ready) + Send + 'static,
 ) -> anyhow::Result<()> {
     let clock = Clock::system();
@@ -106,7 +114,7 @@ async fn run_node(
     let mut signals = signal::Signals::new(&config).context("listen for signals")?;
     let progress = StartProgress::new();
 
-    let starting = startup::start(&config, &clock, &tasks, &probes, &progress);
+    let starting = startup::start(&config, bucket, &clock, &tasks, &probes, &progress);
     let mut node = tokio::select! {
         started = starting => started.map_err(rejoin::restart_if_removed)?,
         reason = reason.wait() => bail!("{reason}"),

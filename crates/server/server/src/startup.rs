@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quipu_broker::Broker;
+use quipu_bucket::Bucket;
 use quipu_connections::{Port, PortState, Shares};
 use quipu_consensus::{Consensus, PeerIdentity};
 use quipu_groups::Coordinator;
@@ -127,6 +128,7 @@ impl Ports {
 /// Describes the first step that failed.
 pub(crate) async fn start(
     config: &Config,
+    bucket: Option<Arc<dyn Bucket>>,
     clock: &Clock,
     tasks: &TaskGroup,
     probes: &TaskGroup,
@@ -195,6 +197,8 @@ pub(crate) async fn start(
         shards: shards.clone(),
         clock: clock.clone(),
         noted_time: saved_clock.read(),
+        bucket,
+        archive_cache_bytes: config.archive.cache_bytes,
         tasks: tasks.clone(),
     });
     let broker = start_broker(config, &node, local.opener(&consensus, clock, tasks));
@@ -448,6 +452,7 @@ pub(crate) fn bootstrap_settings(config: &Config) -> Settings {
         address_peer: config.listeners.peer_advertise.clone(),
         rack: config.node.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        has_archive: config.archive.url.is_some(),
     }
 }
 

@@ -101,6 +101,7 @@ pub fn describe() {
     quipu_consensus::describe_metrics();
     quipu_shard::describe_metrics();
     quipu_metadata::describe_metrics();
+    quipu_bucket::describe_metrics();
     quipu_node::describe_metrics();
     quipu_hosting::describe_metrics();
     quipu_groups::describe_metrics();

@@ -31,4 +31,7 @@ pub(crate) const BAD: &[(&str, &str)] = &[
     ("segment-time", "unlimited"),
     ("retention-waits", "unlimited"),
     ("delay-max", "366d"),
+    ("archive", "s3://acme"),
+    ("local-retention-time", "36501d"),
+    ("local-retention-bytes", "-2"),
 ];

@@ -183,8 +183,9 @@ pub enum PolicyVerb {
         /// characters.
         pattern: String,
         /// A setting that the topics inherit: retention-time, retention-bytes, segment-bytes,
-        /// segment-time, retention-waits or delay-max; or, only for new topics: auto-create,
-        /// partitions, replication, min-insync or require-ticket. May be repeated.
+        /// segment-time, retention-waits, delay-max, local-retention-time or local-retention-bytes;
+        /// or, only for new topics: archive, auto-create, partitions, replication, min-insync or
+        /// require-ticket. May be repeated.
         #[arg(short, long = "config", value_name = "KEY=VALUE", required = true)]
         config: Vec<String>,
         /// Validate the request and show how many topics it affects, but change nothing.

@@ -166,6 +166,7 @@ mod tests {
             rack: String::new(),
             version: "0".to_owned(),
             levels: LevelRange::default(),
+            has_archive: false,
         }));
         commands.push(Command::CreateShards { replication_factor: 1, rule: Rule::LeastLoaded });
         for (name, segment_bytes) in topics {

@@ -38,6 +38,8 @@ pub struct Settings {
     pub rack: String,
     /// The release of this process.
     pub version: String,
+    /// Whether the node has `archive.url`.
+    pub has_archive: bool,
 }
 
 impl Settings {
@@ -53,6 +55,7 @@ impl Settings {
             rack: self.rack.clone(),
             version: self.version.clone(),
             levels: level::own(),
+            has_archive: self.has_archive,
         }
     }
 

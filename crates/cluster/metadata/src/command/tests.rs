@@ -164,6 +164,7 @@ fn responses_round_trip() {
         own: BTreeSet::new(),
         lacks_nodes: false,
         was_compacted: false,
+        was_archived: false,
         restoring: None,
         lineage: None,
         moves: BTreeMap::from([(

@@ -11,6 +11,7 @@ use quipu_types::{NodeId, TimestampMs};
 
 use super::Metadata;
 use super::replies::unexpected;
+use crate::archive::ArchiveChange;
 use crate::command::{Command, Outcome};
 use crate::erasures::ErasureChange;
 use crate::error::MetadataError;
@@ -127,6 +128,15 @@ impl Metadata {
         self.propose(Command::RecordBackup { taken_at_ms: taken_at.get() }, deadline)
             .await
             .map(drop)
+    }
+
+    /// Changes the archive's record. The call is always safe to retry.
+    pub async fn change_archive(
+        &self,
+        change: ArchiveChange,
+        deadline: Deadline,
+    ) -> Result<(), MetadataError> {
+        self.propose(Command::ChangeArchive(change), deadline).await.map(drop)
     }
 
     /// Applies a step of a restore. Dropping the future does not cancel it.

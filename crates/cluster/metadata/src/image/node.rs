@@ -27,6 +27,9 @@ pub struct NodeRecord {
     pub version: String,
     /// The format levels that the node reads and writes, as of its last registration.
     pub levels: LevelRange,
+    /// Whether the node has `archive.url`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_archive: bool,
     /// Its lifecycle state.
     pub state: NodeState,
     /// The node's latest rebuild, which replaced all its replicas; `None` if it was never rebuilt.

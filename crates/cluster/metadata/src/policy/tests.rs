@@ -40,6 +40,7 @@ fn topic(name: &str, own: &[(&str, &str)]) -> TopicRecord {
         own: settings.iter().map(Setting::key).collect(),
         lacks_nodes: false,
         was_compacted: false,
+        was_archived: false,
         restoring: None,
         lineage: None,
         moves: BTreeMap::new(),
@@ -105,7 +106,8 @@ fn a_policy_may_set_only_some_keys() {
         refused.to_string(),
         "min-acks can only be set per topic: a policy may set retention-time, \
          retention-bytes, segment-bytes, segment-time, retention-waits, delay-max, \
-         require-ticket, partitions, replication, min-insync, auto-create"
+         local-retention-time, local-retention-bytes, require-ticket, partitions, replication, \
+         min-insync, auto-create, archive"
     );
     assert_eq!(Policy::new(pattern("a"), []), Err(InvalidConfig::EmptyPolicy));
     let twice = [setting("retention-time", "1h"), setting("retention-time", "2h")];

@@ -14,6 +14,7 @@ use quipu_types::{ClusterId, DirectoryId, EntryId, FormatLevel, MetadataVersion,
 use serde::{Deserialize, Serialize};
 
 use crate::announcements::Announcements;
+use crate::archive::ArchiveRecord;
 use crate::audit::AuditHeads;
 use crate::erasures::Erasures;
 use crate::image::{
@@ -76,6 +77,8 @@ struct Core {
     erasures: Arc<Erasures>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_backup_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    archive: Option<Arc<ArchiveRecord>>,
     next_shard: u32,
     next_replica: u64,
     /// The number of topics, used to detect missing rows.
@@ -109,6 +112,7 @@ impl Core {
             audit: Arc::clone(&image.audit),
             erasures: Arc::clone(&image.erasures),
             last_backup_ms: image.last_backup_ms,
+            archive: image.archive.clone(),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
             topics: image.topics.len(),
@@ -144,6 +148,7 @@ impl Core {
             audit: self.audit,
             erasures: self.erasures,
             last_backup_ms: self.last_backup_ms,
+            archive: self.archive,
             planned: self.planned,
             leader_racks: self.leader_racks,
             coordinator_shards: self.coordinator_shards,

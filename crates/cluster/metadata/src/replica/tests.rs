@@ -43,6 +43,7 @@ impl Bench {
             rack: String::new(),
             version: "1".into(),
             levels: LevelRange::default(),
+            has_archive: false,
         }));
         bench.run(Command::CreateShards { replication_factor: 1, rule: Rule::LeastLoaded });
         bench

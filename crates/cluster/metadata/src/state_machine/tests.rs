@@ -9,6 +9,7 @@ use quipu_types::{
 use super::*;
 
 mod approval;
+mod archive;
 mod compaction;
 mod creation;
 mod down_nodes;
@@ -55,6 +56,7 @@ fn registration(node: u64) -> NodeRegistration {
         rack: String::new(),
         version: "0.1.0".to_owned(),
         levels: LevelRange::default(),
+        has_archive: false,
     }
 }
 

@@ -7,18 +7,21 @@ use serde::{Deserialize, Serialize};
 use super::setting::InvalidConfig;
 
 /// The keys that a policy may set.
-pub(crate) const POLICY_KEYS: [ConfigKey; 11] = [
+pub(crate) const POLICY_KEYS: [ConfigKey; 14] = [
     ConfigKey::RetentionTime,
     ConfigKey::RetentionBytes,
     ConfigKey::SegmentBytes,
     ConfigKey::SegmentTime,
     ConfigKey::RetentionWaits,
     ConfigKey::DelayMax,
+    ConfigKey::LocalRetentionTime,
+    ConfigKey::LocalRetentionBytes,
     ConfigKey::RequireTicket,
     ConfigKey::Partitions,
     ConfigKey::Replication,
     ConfigKey::MinInsync,
     ConfigKey::AutoCreate,
+    ConfigKey::Archive,
 ];
 
 /// The keys that a policy may set, as a comma-separated list.
@@ -80,6 +83,12 @@ pub enum ConfigKey {
     RetentionWaits,
     /// `delay-max`
     DelayMax,
+    /// `archive`
+    Archive,
+    /// `local-retention-time`
+    LocalRetentionTime,
+    /// `local-retention-bytes`
+    LocalRetentionBytes,
 }
 
 /// The keys that only policies have.
@@ -96,7 +105,7 @@ fn names() -> impl Iterator<Item = (ConfigKey, &'static str)> {
 }
 
 /// The keys of a topic, in the order of the reference page.
-const TOPIC_KEYS: [(ConfigKey, &str); 20] = [
+const TOPIC_KEYS: [(ConfigKey, &str); 23] = [
     (ConfigKey::MinInsync, "min-insync"),
     (ConfigKey::MinAcks, "min-acks"),
     (ConfigKey::MaxBatchBytes, "max-batch-bytes"),
@@ -117,13 +126,23 @@ const TOPIC_KEYS: [(ConfigKey, &str); 20] = [
     (ConfigKey::Compression, "compression"),
     (ConfigKey::RetentionWaits, "retention-waits"),
     (ConfigKey::DelayMax, "delay-max"),
+    (ConfigKey::Archive, "archive"),
+    (ConfigKey::LocalRetentionTime, "local-retention-time"),
+    (ConfigKey::LocalRetentionBytes, "local-retention-bytes"),
 ];
 
 impl ConfigKey {
     /// Whether a policy's value for this key decides if and how a topic is created, and does not
     /// affect existing topics.
     pub(crate) const fn is_of_creation(self) -> bool {
-        matches!(self, Self::Partitions | Self::Replication | Self::MinInsync | Self::AutoCreate)
+        matches!(
+            self,
+            Self::Partitions
+                | Self::Replication
+                | Self::MinInsync
+                | Self::AutoCreate
+                | Self::Archive
+        )
     }
 
     /// Rejects a key that only policies have. A topic could otherwise exempt itself from a policy
@@ -201,6 +220,10 @@ const ALIASES: &[(&str, &str)] = &[
     ("min-compaction-lag-ms", "compaction-lag-min"),
     ("max-compaction-lag-ms", "compaction-lag-max"),
     ("compression-type", "compression"),
+    ("remote-storage-enable", "archive"),
+    ("tiered-storage", "archive"),
+    ("local-retention", "local-retention-time"),
+    ("local-retention-ms", "local-retention-time"),
     ("validation", "schema-validation"),
     ("confluent-value-schema-validation", "schema-validation"),
 ];

@@ -67,6 +67,12 @@ pub enum Setting {
     RetentionWaits(u64),
     /// `delay-max`, in milliseconds, where `None` is `auto`
     DelayMax(Option<u64>),
+    /// `archive`
+    Archive(bool),
+    /// `local-retention-time`, in milliseconds
+    LocalRetentionTime(Option<u64>),
+    /// `local-retention-bytes`
+    LocalRetentionBytes(Option<u64>),
 }
 
 /// An invalid setting and the rule that it violates.
@@ -138,6 +144,8 @@ const AHEAD_MS: RangeInclusive<u64> =
 const LAG_MIN_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
 const WAITS_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
 const DELAY_MS: RangeInclusive<u64> = 0..=Lifetime::DELAY_MS_MAX;
+const LOCAL_MS: RangeInclusive<u64> = 0..=36_500 * DAY_MS;
+const LOCAL_BYTES: RangeInclusive<u64> = 0..=u64::MAX;
 
 impl ConfigKey {
     /// The valid values of a size (in bytes) or a duration (in milliseconds). `None` for settings
@@ -155,6 +163,8 @@ impl ConfigKey {
             Self::TimestampAheadMax => Some(AHEAD_MS),
             Self::RetentionWaits => Some(WAITS_MS),
             Self::DelayMax => Some(DELAY_MS),
+            Self::LocalRetentionTime => Some(LOCAL_MS),
+            Self::LocalRetentionBytes => Some(LOCAL_BYTES),
             Self::MinInsync
             | Self::MinAcks
             | Self::TimestampType
@@ -166,6 +176,7 @@ impl ConfigKey {
             | Self::Replication
             | Self::AutoCreate
             | Self::Streams
+            | Self::Archive
             | Self::Compression
             | Self::KafkaTexts
             | Self::EventTypes => None,
@@ -220,6 +231,15 @@ impl Setting {
             ConfigKey::Compression => parse_compression(value).map(Self::Compression),
             ConfigKey::RetentionWaits => parse_span(value, &WAITS_MS).map(Self::RetentionWaits),
             ConfigKey::DelayMax => parse_delay_max(value).map(Self::DelayMax),
+            ConfigKey::Archive => parse_switch(value).map(Self::Archive),
+            ConfigKey::LocalRetentionTime => {
+                unless_unlimited(value, |value| parse_span(value, &LOCAL_MS))
+                    .map(Self::LocalRetentionTime)
+            }
+            ConfigKey::LocalRetentionBytes => {
+                unless_unlimited(value, |value| parse_size(value, &LOCAL_BYTES))
+                    .map(Self::LocalRetentionBytes)
+            }
             ConfigKey::KafkaTexts => kafka::parse(value).map(Self::KafkaTexts),
             ConfigKey::EventTypes => parse_event_types(value).map(Self::EventTypes),
         };
@@ -261,6 +281,9 @@ impl Setting {
             Self::Compression(_) => ConfigKey::Compression,
             Self::RetentionWaits(_) => ConfigKey::RetentionWaits,
             Self::DelayMax(_) => ConfigKey::DelayMax,
+            Self::Archive(_) => ConfigKey::Archive,
+            Self::LocalRetentionTime(_) => ConfigKey::LocalRetentionTime,
+            Self::LocalRetentionBytes(_) => ConfigKey::LocalRetentionBytes,
             Self::KafkaTexts(_) => ConfigKey::KafkaTexts,
             Self::EventTypes(_) => ConfigKey::EventTypes,
         }
@@ -277,8 +300,12 @@ impl Setting {
             Self::MaxBatchBytes(bytes) => size(u64::try_from(*bytes).unwrap_or(u64::MAX)),
             Self::TimestampType(TimestampType::Create) => "create".to_owned(),
             Self::TimestampType(TimestampType::LogAppend) => "log-append".to_owned(),
-            Self::RetentionTime(ms) => ms.map_or_else(unlimited, print_duration),
-            Self::RetentionBytes(bytes) => bytes.map_or_else(unlimited, size),
+            Self::RetentionTime(ms) | Self::LocalRetentionTime(ms) => {
+                ms.map_or_else(unlimited, print_duration)
+            }
+            Self::RetentionBytes(bytes) | Self::LocalRetentionBytes(bytes) => {
+                bytes.map_or_else(unlimited, size)
+            }
             Self::SegmentBytes(bytes) => size(*bytes),
             Self::CleanupPolicy(Cleanup::Delete) => "delete".to_owned(),
             Self::CleanupPolicy(Cleanup::Compact) => "compact".to_owned(),
@@ -293,7 +320,9 @@ impl Setting {
             | Self::CompactionLagMax(ms)
             | Self::TimestampAheadMax(ms) => print_duration(*ms),
             Self::RequireTicket(is_on) | Self::AutoCreate(is_on) => is_on.to_string(),
-            Self::Streams(is_on) => if *is_on { "on" } else { "off" }.to_owned(),
+            Self::Streams(is_on) | Self::Archive(is_on) => {
+                if *is_on { "on" } else { "off" }.to_owned()
+            }
             Self::Compression(None) => "producer".to_owned(),
             Self::Compression(Some(codec)) => codec.to_string(),
             Self::SchemaValidation(validation) => validation.name().to_owned(),
@@ -450,6 +479,7 @@ impl TryFrom<Written> for Setting {
                 | Self::TimestampAheadMax(_)
                 | Self::RetentionWaits(_)
                 | Self::DelayMax(_)
+                | Self::LocalRetentionTime(_)
         );
         if is_duration && written.value != setting.value() {
             return Err(

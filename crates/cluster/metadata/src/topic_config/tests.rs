@@ -41,12 +41,12 @@ fn what_is_refused_is_refused_with_key_value_and_rule() {
         (
             "colour",
             "blue",
-            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max"#,
+            r#"there is no topic setting "colour": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max, archive, local-retention-time, local-retention-bytes"#,
         ),
         (
             "",
             "1",
-            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max"#,
+            r#"there is no topic setting "": the settings are min-insync, min-acks, max-batch-bytes, timestamp-type, retention-time, retention-bytes, segment-bytes, segment-time, cleanup-policy, tombstone-retention, compaction-lag-min, compaction-lag-max, schema-validation, schema-subject, event-types, timestamp-ahead-max, streams, compression, retention-waits, delay-max, archive, local-retention-time, local-retention-bytes"#,
         ),
         ("min-insync", "0", r#"min-insync = "0": expected a number of replicas, 1 to 7"#),
         ("min-insync", "8", r#"min-insync = "8": expected a number of replicas, 1 to 7"#),
@@ -277,6 +277,9 @@ fn any_setting() -> impl Strategy<Value = Setting> {
         (1..=7_u8).prop_map(Setting::MinInsync),
         (0..1_000_000_000_000_u64).prop_map(Setting::RetentionWaits),
         prop::option::of(0..=Lifetime::DELAY_MS_MAX).prop_map(Setting::DelayMax),
+        any::<bool>().prop_map(Setting::Archive),
+        prop::option::of(0..3_u64).prop_map(Setting::LocalRetentionTime),
+        prop::option::of(0..3_u64).prop_map(Setting::LocalRetentionBytes),
         prop::option::of(Just(Codec::Zstd)).prop_map(Setting::Compression),
         prop_oneof![Just(Acks::None), Just(Acks::Leader), Just(Acks::Quorum)]
             .prop_map(Setting::MinAcks),
@@ -345,7 +348,7 @@ fn a_command_has_a_duration_only_in_its_printed_form() {
 #[test]
 fn every_documented_choice_is_accepted() {
     let lists = Vec::from_iter(KEYS.iter().filter_map(|doc| Some((doc.name, doc.choices()?))));
-    assert_eq!(lists.len(), 6);
+    assert_eq!(lists.len(), 7);
     for (key, choices) in lists {
         for choice in choices {
             assert_eq!(Setting::parse(key, choice).unwrap().value(), choice);

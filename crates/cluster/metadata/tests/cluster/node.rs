@@ -61,6 +61,7 @@ impl Site {
             shards_per_node: 2,
             rebalance_after: Duration::ZERO,
             dns_cache_time: Duration::ZERO,
+            has_archive: false,
             form_after: Duration::ZERO,
             address_client: format!("client-{node}:9192"),
             address_peer: self.addresses[node - 1].clone(),

@@ -65,6 +65,8 @@ pub(crate) fn broker() -> Broker {
         shards: Shards::new(),
         clock,
         noted_time: None,
+        bucket: None,
+        archive_cache_bytes: 16 << 20,
         tasks,
     });
     let env = HostingEnv {

@@ -167,6 +167,7 @@ fn status_code(code: ErrorCode) -> Code {
         | E::NodeIsolated
         | E::IssuerUnavailable
         | E::NotEnoughReplicas
+        | E::ArchiveUnavailable
         | E::Stopping => Code::Unavailable,
         E::AuditFull | E::QueueFull => Code::ResourceExhausted,
         E::StorageFull | E::Overloaded | E::Throttled | E::GroupFull | E::RegistryFull => {

@@ -40,6 +40,8 @@ pub(super) enum Meaning {
 
 /// Kafka's value for "no limit" in settings that do not use -1.
 const LONG_MAX: &str = "9223372036854775807";
+/// The default of `local.retention.*` in Kafka. It stands for Quipu's default.
+const LOCAL_DEFAULT: &str = "-2";
 
 const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
 
@@ -57,8 +59,8 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
     ("follower.replication.throttled.replicas", Values::Replicas, Meaning::Ignored("")),
     ("index.interval.bytes", Values::Int(0), Meaning::Ignored("4096")),
     ("leader.replication.throttled.replicas", Values::Replicas, Meaning::Ignored("")),
-    ("local.retention.bytes", Values::Long(-2), Meaning::Ignored("-2")),
-    ("local.retention.ms", Values::Long(-2), Meaning::Ignored("-2")),
+    ("local.retention.bytes", Values::Long(-2), Meaning::Setting(ConfigKey::LocalRetentionBytes)),
+    ("local.retention.ms", Values::Long(-2), Meaning::Setting(ConfigKey::LocalRetentionTime)),
     ("max.compaction.lag.ms", Values::Long(1), Meaning::Setting(ConfigKey::CompactionLagMax)),
     ("max.message.bytes", Values::Int(0), Meaning::Setting(ConfigKey::MaxBatchBytes)),
     ("message.downconversion.enable", Values::Boolean, Meaning::Ignored("false")),
@@ -75,9 +77,9 @@ pub(super) const TOPIC_SETTINGS: &[(&str, Values, Meaning)] = &[
     ("min.compaction.lag.ms", Values::Long(0), Meaning::Setting(ConfigKey::CompactionLagMin)),
     ("min.insync.replicas", Values::Int(1), Meaning::Setting(ConfigKey::MinInsync)),
     ("preallocate", Values::Boolean, Meaning::Ignored("false")),
-    ("remote.log.copy.disable", Values::Boolean, Meaning::Ignored("false")),
-    ("remote.log.delete.on.disable", Values::Boolean, Meaning::Ignored("false")),
-    ("remote.storage.enable", Values::Boolean, Meaning::Disabled("false")),
+    ("remote.log.copy.disable", Values::Boolean, Meaning::Disabled("false")),
+    ("remote.log.delete.on.disable", Values::Boolean, Meaning::Disabled("false")),
+    ("remote.storage.enable", Values::Boolean, Meaning::Setting(ConfigKey::Archive)),
     ("retention.bytes", Values::Long(i64::MIN), Meaning::Setting(ConfigKey::RetentionBytes)),
     ("retention.ms", Values::Long(-1), Meaning::Setting(ConfigKey::RetentionTime)),
     ("segment.bytes", Values::Int(14), Meaning::Setting(ConfigKey::SegmentBytes)),
@@ -265,10 +267,10 @@ fn edit_list(list: &str, operation: Operation, change: &str) -> String {
 pub(super) fn with_kafka_names(mut message: String) -> String {
     for &(kafka_name, _, meaning) in TOPIC_SETTINGS {
         let Meaning::Setting(key) = meaning else { continue };
-        message = if key == ConfigKey::Compression {
-            // `compression` is also an ordinary word and a part of other names, so it is replaced
-            // only where a value follows.
-            message.replace("compression = ", "compression.type = ")
+        message = if matches!(key, ConfigKey::Compression | ConfigKey::Archive) {
+            // These are also ordinary words and parts of other names, so they are replaced only
+            // where a value follows.
+            message.replace(&format!("{key} = "), &format!("{kafka_name} = "))
         } else {
             message.replace(key.name(), kafka_name)
         };
@@ -321,6 +323,7 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
         | ConfigKey::Replication
         | ConfigKey::AutoCreate
         | ConfigKey::Streams
+        | ConfigKey::Archive
         | ConfigKey::RetentionWaits
         | ConfigKey::DelayMax
         | ConfigKey::KafkaTexts
@@ -341,14 +344,26 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
             // Kafka also never requires more replicas than the partition has.
             Ok(number()?.min(replication.into()).max(majority.into()).to_string())
         }
-        ConfigKey::RetentionTime | ConfigKey::RetentionBytes if is_unlimited(key, number()?) => {
-            // `RetentionBytes` has the same text for "unlimited" as `RetentionTime`.
-            Ok(Setting::RetentionTime(None).value())
-        }
-        ConfigKey::RetentionBytes | ConfigKey::MaxBatchBytes | ConfigKey::SegmentBytes => {
-            Ok(format!("{}B", clamp_to_bounds(key, number()?)?))
+        ConfigKey::LocalRetentionTime | ConfigKey::LocalRetentionBytes
+            if value == LOCAL_DEFAULT =>
+        {
+            Ok(TopicConfig::default().get(key).value())
         }
         ConfigKey::RetentionTime
+        | ConfigKey::RetentionBytes
+        | ConfigKey::LocalRetentionTime
+        | ConfigKey::LocalRetentionBytes
+            if is_unlimited(key, number()?) =>
+        {
+            // All of them have the same text for "unlimited".
+            Ok(Setting::RetentionTime(None).value())
+        }
+        ConfigKey::RetentionBytes
+        | ConfigKey::LocalRetentionBytes
+        | ConfigKey::MaxBatchBytes
+        | ConfigKey::SegmentBytes => Ok(format!("{}B", clamp_to_bounds(key, number()?)?)),
+        ConfigKey::RetentionTime
+        | ConfigKey::LocalRetentionTime
         | ConfigKey::SegmentTime
         | ConfigKey::TombstoneRetention
         | ConfigKey::CompactionLagMin
@@ -407,9 +422,15 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
         | Setting::KafkaTexts(_)
         | Setting::EventTypes(_) => setting.value(),
         Setting::MaxBatchBytes(bytes) => bytes.to_string(),
-        Setting::RetentionTime(None) | Setting::RetentionBytes(None) => "-1".to_owned(),
+        Setting::Archive(is_on) => is_on.to_string(),
+        Setting::RetentionTime(None)
+        | Setting::RetentionBytes(None)
+        | Setting::LocalRetentionTime(None)
+        | Setting::LocalRetentionBytes(None) => "-1".to_owned(),
         Setting::RetentionTime(Some(number))
         | Setting::RetentionBytes(Some(number))
+        | Setting::LocalRetentionTime(Some(number))
+        | Setting::LocalRetentionBytes(Some(number))
         | Setting::SegmentBytes(number)
         | Setting::SegmentTime(number)
         | Setting::TombstoneRetention(number)

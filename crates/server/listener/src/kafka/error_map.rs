@@ -70,7 +70,9 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::DeadlineExceeded if api == ApiKey::DeleteRecords => &[K::RequestTimedOut],
         E::NotEnoughReplicas if api == ApiKey::Produce => &[K::NotEnoughReplicas],
         // Not `CorruptMessage`, which would stop a consumer while the segment is being repaired.
-        E::StorageFull | E::DataCorrupt if has_storage_error => &[K::KafkaStorageError],
+        E::StorageFull | E::DataCorrupt | E::ArchiveUnavailable if has_storage_error => {
+            &[K::KafkaStorageError]
+        }
         E::TransactionBusy if api == ApiKey::TxnOffsetCommit => match version {
             // The only code after which KafkaJS retries. Other clients use later versions.
             ..3 => &[K::UnknownTopicOrPartition],
@@ -91,6 +93,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         | E::NotEnoughReplicas
         | E::StorageFull
         | E::DataCorrupt
+        | E::ArchiveUnavailable
         | E::Overloaded
         | E::DeadlineExceeded
         | E::Stopping
@@ -220,6 +223,7 @@ mod tests {
             (A::Produce, 11, E::UnknownTopicId, 3),
             (A::Fetch, 17, E::DeadlineExceeded, 6),
             (A::Fetch, 17, E::DataCorrupt, 56),
+            (A::Fetch, 17, E::ArchiveUnavailable, 56),
             (A::Fetch, 13, E::UnknownTopicId, 100),
             (A::Fetch, 12, E::UnknownTopicId, 3),
             (A::Fetch, 12, E::TopicProtected, 3),

@@ -51,6 +51,10 @@ pub struct AuditConfig {
     /// Interval at which accumulated offset ranges and repeated failures are recorded, and the head
     /// of the node's hash chain is reported to the metadata group.
     pub interval: Duration,
+    /// The least `retention-time` of the topic.
+    pub retention_ms: u64,
+    /// Whether the topic is archived.
+    pub is_archived: bool,
 }
 
 /// What a node does while it cannot store audit records.

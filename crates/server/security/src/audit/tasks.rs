@@ -12,6 +12,7 @@ use quipu_runtime::{Deadline, LOG_ALWAYS, OnExit, Rng, run_blocking};
 use quipu_types::{NodeId, ShardId, TimestampMs};
 
 use super::recorder::{AuditConfig, Recorder, STALL_WARNING, Stall, WhenFull};
+use super::settings;
 use super::spool::{Limit, Spool};
 use super::topic::Appender;
 use crate::metrics;
@@ -108,6 +109,8 @@ impl AuditLog {
             OnExit::StopNode,
             run_shipper(Arc::clone(self), Arc::clone(&recorder)),
         );
+        let applying = settings::keep_applied(Arc::clone(&self.node), recorder.config.clone());
+        tasks.spawn("audit-settings", OnExit::StopNode, applying);
         tasks.spawn("audit-heads", OnExit::StopNode, run_head_reporter(Arc::clone(self), recorder));
         Ok(())
     }

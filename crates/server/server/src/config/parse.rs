@@ -12,9 +12,9 @@ use quipu_types::NodeId;
 use super::layers::{ConfigError, Layers};
 use super::reader::{Reader, parse_duration_ms};
 use super::{
-    CanaryConfig, ClusterConfig, Config, HttpConfig, HttpListener, JournalConfig, KafkaConfig,
-    KafkaListener, LimitsConfig, ListenersConfig, LogConfig, LogFormat, NodeConfig, Quarantine,
-    RaftConfig, SecurityConfig, StorageConfig, TracingConfig,
+    ArchiveConfig, CanaryConfig, ClusterConfig, Config, HttpConfig, HttpListener, JournalConfig,
+    KafkaConfig, KafkaListener, LimitsConfig, ListenersConfig, LogConfig, LogFormat, NodeConfig,
+    Quarantine, RaftConfig, SecurityConfig, StorageConfig, TracingConfig,
 };
 
 impl Config {
@@ -88,6 +88,7 @@ impl Config {
                 journal_bytes_kept: reader.bytes("storage.journal-bytes-kept")?,
                 journal_time_kept: reader.duration("storage.journal-time-kept")?,
             },
+            archive: ArchiveConfig::parse(&reader)?,
             raft: RaftConfig {
                 heartbeat: reader.duration("raft.heartbeat")?,
                 election_min: reader.duration("raft.election-min")?,

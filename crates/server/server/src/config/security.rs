@@ -176,6 +176,9 @@ fn parse_audit(
             .expect("the setting's bounds were checked"),
         when_full: if refuses { WhenFull::Refuse } else { WhenFull::Continue },
         interval: reader.duration("audit.interval")?,
+        retention_ms: u64::try_from(reader.duration("audit.retention")?.as_millis())
+            .expect("the setting's bounds were checked"),
+        is_archived: reader.boolean("audit.archive")?,
     };
     Ok(if is_enabled { Some(config) } else { None })
 }

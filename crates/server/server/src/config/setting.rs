@@ -3,6 +3,7 @@
 use quipu_metadata::topic_config::KEYS;
 use quipu_types::print_duration;
 
+mod archive;
 mod audit;
 mod http;
 mod nearest;
@@ -68,7 +69,12 @@ const GIB: u64 = 1 << 30;
 
 /// Every setting, in the order of the reference page.
 pub fn all() -> impl Iterator<Item = &'static Setting> {
-    SETTINGS.iter().chain(security::SETTINGS).chain(http::SETTINGS).chain(audit::SETTINGS)
+    SETTINGS
+        .iter()
+        .chain(archive::SETTINGS)
+        .chain(security::SETTINGS)
+        .chain(http::SETTINGS)
+        .chain(audit::SETTINGS)
 }
 
 const SETTINGS: &[Setting] = &[

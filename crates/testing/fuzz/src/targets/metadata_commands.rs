@@ -175,6 +175,7 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::AdvertiseKafka { .. }
         | Command::Announce { .. }
         | Command::ChangeErasure(_)
+        | Command::ChangeArchive(_)
         | Command::RecordAuditHead(_)
         | Command::RecordBackup { .. }
         | Command::MoveReplicas(_)
@@ -203,6 +204,7 @@ fn register(node: u8) -> Command {
         rack: format!("rack-{}", node % 2),
         version: "0.1.0".to_owned(),
         levels: LevelRange::default(),
+        has_archive: false,
     })
 }
 

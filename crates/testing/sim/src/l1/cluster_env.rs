@@ -111,6 +111,7 @@ fn node_record(node: NodeId) -> NodeRecord {
         rack: String::new(),
         version: String::new(),
         levels: LevelRange::OWN,
+        has_archive: false,
         state: NodeState::Active,
         rebuilt: None,
     }

@@ -205,6 +205,8 @@ impl Process {
             consensus,
             shards: Shards::new(),
             noted_time: None,
+            bucket: None,
+            archive_cache_bytes: 16 << 20,
             clock,
             tasks: self.tasks.clone(),
         });

@@ -236,6 +236,7 @@ impl BrokerSimEnv {
                 own: quipu_metadata::ConfigKey::all().collect(),
                 lacks_nodes: false,
                 was_compacted: false,
+                was_archived: false,
                 restoring: None,
                 lineage: None,
                 moves: BTreeMap::new(),
@@ -274,6 +275,7 @@ fn node_record(node: NodeId) -> NodeRecord {
         rack: String::new(),
         version: String::new(),
         levels: LevelRange::default(),
+        has_archive: false,
         state: NodeState::Active,
         rebuilt: None,
     }

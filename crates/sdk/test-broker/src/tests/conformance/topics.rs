@@ -31,7 +31,7 @@ pub(super) async fn a_topic_is_described_with_its_partitions_and_settings(
          segment-time=7d, cleanup-policy=delete, tombstone-retention=1d, compaction-lag-min=0ms, \
          compaction-lag-max=7d, schema-validation=off, schema-subject=, event-types=, \
          timestamp-ahead-max=1h, streams=off, compression=producer, retention-waits=7d, \
-         delay-max=auto"
+         delay-max=auto, archive=off, local-retention-time=1d, local-retention-bytes=unlimited"
     );
     Ok(())
 }

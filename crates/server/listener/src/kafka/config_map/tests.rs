@@ -26,6 +26,7 @@ fn a_value_is_read_as_it_was_written_until_another_api_changes_it() {
     for (name, value) in [
         ("cleanup.policy", "delete,compact"),
         ("compression.type", "zstd"),
+        ("local.retention.ms", "-2"),
         ("min.cleanable.dirty.ratio", "0.01"),
         ("min.insync.replicas", "1"),
         ("retention.ms", LONG_MAX),
@@ -66,6 +67,12 @@ fn values_are_kept_or_raised_to_the_minimum() {
         ("retention.ms", LONG_MAX, "-1"),
         ("retention.bytes", "-1", "-1"),
         ("retention.bytes", "0", "1048576"),
+        ("remote.storage.enable", "TRUE", "true"),
+        ("local.retention.ms", "-2", "86400000"),
+        ("local.retention.ms", "-1", "-1"),
+        ("local.retention.ms", "0", "0"),
+        ("local.retention.bytes", "-2", "-1"),
+        ("local.retention.bytes", "0", "0"),
         ("max.message.bytes", "1048588", "1048588"),
         ("max.compaction.lag.ms", LONG_MAX, "3153600000000"),
         ("message.timestamp.type", "LogAppendTime", "LogAppendTime"),
@@ -144,9 +151,9 @@ fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
             r#"cleanup.policy = "none": write delete, compact, both or nothing"#,
         ),
         (
-            "remote.storage.enable",
+            "remote.log.delete.on.disable",
             "true",
-            r#"remote.storage.enable = "true": only false is supported"#,
+            r#"remote.log.delete.on.disable = "true": only false is supported"#,
         ),
         (
             "retension.ms",

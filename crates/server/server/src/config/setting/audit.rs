@@ -2,6 +2,8 @@
 
 use super::{GIB, Kind, Setting};
 
+const DAY_MS: u64 = 86_400_000;
+
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         key: "audit.enabled",
@@ -32,5 +34,19 @@ pub(super) const SETTINGS: &[Setting] = &[
         doc: "What the node does when audit.file-bytes is reached. continue serves all requests \
              and counts the lost records. refuse also rejects new logins and administrative \
              calls with AUDIT_FULL; clients that have logged in can still publish and read.",
+    },
+    Setting {
+        key: "audit.retention",
+        kind: Kind::Duration { min_ms: 400 * DAY_MS, max_ms: 36_500 * DAY_MS },
+        default: Some("400d"),
+        doc: "How long the topic __audit keeps its records. The longest value that any node has \
+             ever had applies, so lowering it deletes nothing.",
+    },
+    Setting {
+        key: "audit.archive",
+        kind: Kind::OneOf(&["true", "false"]),
+        default: Some("false"),
+        doc: "Whether the topic __audit is archived. It needs archive.url. The controller's value \
+             applies, so use the same one on every node.",
     },
 ];

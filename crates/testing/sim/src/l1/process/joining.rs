@@ -90,6 +90,8 @@ impl Process {
             consensus,
             shards: Shards::new(),
             noted_time: None,
+            bucket: None,
+            archive_cache_bytes: 16 << 20,
             clock,
             tasks: self.tasks.clone(),
         });
@@ -136,6 +138,7 @@ impl Process {
             rack: String::new(),
             version: String::new(),
             levels: LevelRange::OWN,
+            has_archive: false,
         };
         loop {
             let deadline = Deadline::after(&self.clock, REGISTER_WAIT);
