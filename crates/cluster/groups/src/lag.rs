@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quipu_node::{Known, Node, Payload, calls, first_record};
+use quipu_node::{Known, Node, Payload, calls};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{NodeId, Offset, OffsetGaps, PartitionId, Progress, TimestampMs};
@@ -52,7 +52,7 @@ type LagResponse = Vec<(PartitionId, ReaderLag)>;
 /// respond are omitted. If this node has a replica of a partition, that replica is read instead of
 /// the leader, because a follower is at most one heartbeat interval behind.
 pub(crate) async fn reader_lags(
-    local: &Node,
+    local: &Arc<Node>,
     known: &Known,
     positions: LagRequest,
     deadline: Deadline,
@@ -68,7 +68,7 @@ pub(crate) async fn reader_lags(
             remote_positions.entry(node).or_default().push((partition, position));
         }
     }
-    let local_response = local_lags(local_positions).await;
+    let local_response = local_lags(Arc::clone(local), local_positions).await;
 
     let mut requests: Vec<(NodeId, LagRequest)> = Vec::new();
     for (node, positions) in remote_positions {
@@ -125,14 +125,18 @@ pub(crate) async fn serve_lags(local: Arc<Node>, request: Bytes) -> Result<Bytes
         let shard = local.shards.get(image.shard_of(partition)?)?;
         Some((shard.partition(partition)?, position))
     });
-    Ok(local_lags(handles.collect()).await.encode())
+    let positions = handles.collect();
+    Ok(local_lags(Arc::clone(&local), positions).await.encode())
 }
 
-async fn local_lags(positions: Vec<(PartitionHandle, Option<Offset>)>) -> LagResponse {
+async fn local_lags(
+    local: Arc<Node>,
+    positions: Vec<(PartitionHandle, Option<Offset>)>,
+) -> LagResponse {
     let read_lags = move || {
         let partition_lags = positions.into_iter().map(|(handle, position)| {
             let progress = handle.progress();
-            let (next_record, oldest_unread) = first_record(&handle, position);
+            let (next_record, oldest_unread) = local.first_unread(&handle, position);
             // A batch without a timestamp has -1.
             let oldest_unread = oldest_unread.filter(|written| written.get() >= 0);
             (handle.id(), ReaderLag { progress, gaps: handle.gaps(), next_record, oldest_unread })

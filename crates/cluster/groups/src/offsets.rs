@@ -264,7 +264,9 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Option<BeyondEnd> {
         offsets.retain(|(_, offset)| offset.get() > 0);
-        let request = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
+        // Only the bounds are needed. For a position beyond them, no record is read or loaded.
+        let beyond_end = Some(Offset::new(u64::MAX));
+        let request = offsets.iter().map(|(id, _)| (*id, beyond_end)).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_TIMEOUT));
         let states = reader_lags(&self.node, known, request, deadline).await;
 

@@ -1,7 +1,10 @@
 //! Finds the first record at or after a position. Used to compute the age of topics and the lag of
 //! consumer groups.
 
-use quipu_partition::PartitionHandle;
+use std::ops::Range;
+
+use quipu_partition::archive::{CatalogRef, Location};
+use quipu_partition::{PartitionHandle, ReadError};
 use quipu_types::record::{BatchHeader, TimestampType};
 use quipu_types::{Offset, TimestampMs};
 
@@ -17,31 +20,87 @@ const READS_MAX: usize = 256;
 /// its batch was written. Without a position, the search begins at the log start. Markers, aborted
 /// batches and batches that compaction left empty are skipped. The time is `None` at the end of the
 /// log, or if the log cannot be read.
+///
+/// The archive is not read. Below the local start nothing is skipped, and the time is an estimate.
 pub fn first_record(
     handle: &PartitionHandle,
     position: Option<Offset>,
 ) -> (Offset, Option<TimestampMs>) {
-    let mut from = handle.progress().log_start().max(position.unwrap_or_default());
-    let mut bytes_max = ONE_BATCH;
-    for _ in 0..READS_MAX {
-        // After an error, the read below tries once more.
-        let Ok(batches) = handle.read_committed(from, bytes_max) else { break };
-        if batches.is_empty() {
-            break;
-        }
-
-        for header in batches.iter().filter_map(|batch| BatchHeader::decode(batch)) {
-            if header.has_records() {
-                return (from, Some(written_at(&header)));
-            }
-            from = header.end_offset();
-        }
-        bytes_max = READ_BYTES;
+    let from = handle.progress().log_start().max(position.unwrap_or_default());
+    if from < handle.released_end() {
+        return (from, estimate_archived_time(handle, from));
     }
 
-    // No committed record was found, but an open transaction may block readers at `from`. They lag
-    // while they wait for it, so its uncommitted batch provides the time.
-    (from, time_of_batch_at(handle, from))
+    let mut search = RecordSearch::new(from);
+    // After an error, the read below tries once more.
+    let _ = search.run(handle);
+
+    // If no committed record was found, an open transaction may block readers here. They lag while
+    // they wait for it, so its uncommitted batch provides the time.
+    let time = search.written_at.or_else(|| time_of_batch_at(handle, search.next));
+    (search.next, time)
+}
+
+/// A search for the first committed record at or after an offset.
+#[derive(Clone, Copy)]
+pub(crate) struct RecordSearch {
+    /// The first offset that may have a record.
+    pub(crate) next: Offset,
+    /// The time of the record's batch, if one was found.
+    pub(crate) written_at: Option<TimestampMs>,
+    reads: usize,
+}
+
+impl RecordSearch {
+    pub(crate) fn new(from: Offset) -> Self {
+        Self { next: from, written_at: None, reads: 0 }
+    }
+
+    /// After an error, another call continues the search. Blocks.
+    pub(crate) fn run(&mut self, handle: &PartitionHandle) -> Result<(), ReadError> {
+        while self.reads < READS_MAX {
+            let bytes_max = if self.reads == 0 { ONE_BATCH } else { READ_BYTES };
+            let batches = handle.read_committed(self.next, bytes_max)?;
+            if batches.is_empty() {
+                break;
+            }
+            self.reads += 1;
+
+            for header in batches.iter().filter_map(|batch| BatchHeader::decode(batch)) {
+                if header.has_records() {
+                    self.written_at = Some(written_at(&header));
+                    return Ok(());
+                }
+                self.next = header.end_offset();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Roughly the time of the newest record in the object that contains `offset`.
+fn estimate_archived_time(handle: &PartitionHandle, offset: Offset) -> Option<TimestampMs> {
+    match handle.archive().locate(offset)? {
+        Location::Object(entry) => Some(entry.retention_time),
+        Location::Catalog(catalog) => {
+            let CatalogRef { start, end, first_retention_time, max_retention_time, .. } = catalog;
+            interpolate(offset, start..end, first_retention_time..max_retention_time)
+        }
+    }
+}
+
+/// The time of `offset`, if `offsets` were written at a constant rate during `times`.
+fn interpolate(
+    offset: Offset,
+    offsets: Range<Offset>,
+    times: Range<TimestampMs>,
+) -> Option<TimestampMs> {
+    let passed = u128::from(offset.get().checked_sub(offsets.start.get())?);
+    let count = u128::from(offsets.end.get().checked_sub(offsets.start.get())?);
+    let duration_ms = u128::from(times.end.get().abs_diff(times.start.get()));
+
+    let elapsed_ms = u64::try_from((duration_ms * passed).checked_div(count)?).ok()?;
+    Some(TimestampMs::new(times.start.get().saturating_add_unsigned(elapsed_ms)))
 }
 
 /// The time of the batch at `offset`, whether or not it is committed.
@@ -93,6 +152,16 @@ mod tests {
 
         let (_, time) = first_record(&partition.handle(), None);
         time
+    }
+
+    #[test]
+    fn the_time_of_an_offset_in_a_catalog_is_interpolated_without_overflow() {
+        for (first_ms, last_ms, middle_ms) in [(1_000, 3_000, 2_000), (-i64::MAX, i64::MAX, 0)] {
+            let offsets = Offset::new(100)..Offset::new(200);
+            let times = TimestampMs::new(first_ms)..TimestampMs::new(last_ms);
+            let time = interpolate(Offset::new(150), offsets, times);
+            assert_eq!(time, Some(TimestampMs::new(middle_ms)));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! calls between nodes.
 //!
 //! - Must not know: client operations, consumer groups, how shards are opened.
-//! - Tasks: none. `hosting` runs [`Node::compare_clocks`].
+//! - Tasks: the searches of [`Node::first_unread`]. `hosting` runs [`Node::compare_clocks`].
 //! - Architecture invariants: only a leader that applied the first entry of its term serves; a
 //!   topic is reported as unknown only after the metadata group confirmed it.
 //! - No request of a client is routed to a topic that is being restored, except those of the
@@ -20,6 +20,7 @@ mod elections;
 pub mod error;
 mod fetch_error;
 mod first_record;
+mod first_unread;
 mod freshness;
 pub mod long_poll;
 pub mod metrics;

@@ -88,7 +88,7 @@ pub fn describe() {
         TOPIC_OLDEST,
         Unit::Seconds,
         "Age of the oldest record of the partitions that this node leads, by topic. 0 if there is \
-         no record."
+         no record. It is an estimate if the record is only in the archive."
     );
 }
 

@@ -12,6 +12,7 @@ use quipu_shard::{Shard, Shards};
 use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs};
 
 use crate::elections::Elections;
+use crate::first_unread::ArchiveSearches;
 use crate::freshness::{Delay, Freshness};
 use crate::metrics::NodeMetrics;
 use crate::trusted_time::TrustedTime;
@@ -62,6 +63,7 @@ pub struct Node {
     pub(crate) unpaced_freshness: Freshness,
     pub(crate) confirmation_delay: Mutex<Option<Delay>>,
     pub(crate) elections: Elections,
+    pub(crate) archive_searches: Mutex<ArchiveSearches>,
 }
 
 /// Starts the background tasks of an open shard. They stop when the shard closes.
@@ -94,6 +96,7 @@ impl Node {
             unpaced_freshness: Freshness::unpaced(),
             confirmation_delay: Mutex::default(),
             elections: Elections::default(),
+            archive_searches: Mutex::default(),
         });
 
         node.on_call(calls::METADATA_VERSION, |node, _| async move {

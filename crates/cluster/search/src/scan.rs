@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_node::FetchError;
-use quipu_partition::ReadError;
+use quipu_partition::{Miss, ReadError};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
@@ -22,6 +22,14 @@ const RECORD_WORK_BYTES: usize = 64;
 const PAGE_FOUND_BYTES: usize = 256 << 10;
 /// The size of a read. It is small, because the index may rule out the following batches.
 const READ_BYTES: usize = 256 << 10;
+
+/// The result of a scan.
+#[derive(Debug)]
+pub(crate) struct Scanned {
+    pub(crate) page: SearchPage,
+    /// What the page's next offset needs from the archive, if that ended the page.
+    pub(crate) miss: Option<Miss>,
+}
 
 /// A page in progress.
 pub(crate) struct Scan<'a> {
@@ -65,13 +73,13 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Searches until the page is full or the end is reached. `read` is
-    /// [`quipu_partition::PartitionHandle::read_committed`].
+    /// Searches until the page is full or the end is reached, or until the next batch must be
+    /// loaded from the archive. `read` is [`quipu_partition::PartitionHandle::read_committed`].
     pub(crate) fn run(
         mut self,
         index: &mut Index,
         read: impl Fn(Offset, usize) -> Result<Vec<Bytes>, ReadError>,
-    ) -> Result<SearchPage, FetchError> {
+    ) -> Result<Scanned, FetchError> {
         self.skip_ruled_out(index);
         while !self.is_done() {
             let from = self.page.next;
@@ -81,6 +89,9 @@ impl<'a> Scan<'a> {
                 Err(ReadError::OffsetOutOfRange { log_start, .. }) if log_start > from => {
                     self.page.next = log_start.min(self.page.end);
                     continue;
+                }
+                Err(ReadError::Cold(miss)) => {
+                    return Ok(Scanned { page: self.page, miss: Some(miss) });
                 }
                 Err(error) => return Err(FetchError::from_read(&error, from)),
             };
@@ -99,7 +110,7 @@ impl<'a> Scan<'a> {
                 return Err(FetchError::Io { cause: format!("no batch contains offset {from}") });
             }
         }
-        Ok(self.page)
+        Ok(Scanned { page: self.page, miss: None })
     }
 
     fn is_done(&self) -> bool {

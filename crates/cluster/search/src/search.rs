@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use quipu_hosting::Hosting;
 use quipu_node::error::{RETRY_LATER, RouteError};
-use quipu_node::{BoundsError, FetchError, Node};
-use quipu_partition::{PartitionHandle, ReadError};
+use quipu_node::{BoundsError, ColdReader, FetchError, Node};
+use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{Offset, OperationError, PartitionId, TimestampMs};
 use tokio::sync::Mutex;
 
 use crate::index::Index;
-use crate::scan::Scan;
+use crate::scan::{Scan, Scanned};
 
 /// What the events must have. Texts are compared exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +108,9 @@ pub enum SearchError {
     Busy,
 }
 
+/// Scans one page. Blocks.
+type ScanJob = dyn Fn(&mut Index) -> Result<Scanned, FetchError> + Send + Sync;
+
 /// Searches the partitions that a node leads.
 pub struct Search {
     node: Arc<Node>,
@@ -131,6 +134,7 @@ impl Search {
     pub async fn page(
         &self,
         command: SearchCommand,
+        principal: &str,
         bytes_max: usize,
         deadline: Deadline,
     ) -> Result<SearchPage, SearchError> {
@@ -145,48 +149,78 @@ impl Search {
         let hidden_offsets = confirmed_end.get() - stable_end.get();
         let end = command.end.unwrap_or(stable_end).min(stable_end);
 
-        // The job owns the lock, so a client that cancels its calls cannot run several jobs.
-        let mut index = deadline
-            .timeout(&self.node.clock, Arc::clone(&self.index).lock_owned())
-            .await
-            .map_err(|_| SearchError::Busy)?;
+        let searching = async {
+            let start = self.start_of(&handle, &command, end, principal, deadline).await?;
+            let scan = move |index: &mut Index| {
+                let topic = route.topic.name.as_str();
+                let scan = Scan::new(topic, partition, &command.key, start..end, bytes_max);
+                scan.run(index, |from, bytes| handle.read_committed(from, bytes))
+            };
+            self.scan_until_progress(Arc::new(scan), principal, deadline).await
+        };
+        let mut page = Box::pin(searching).await;
 
-        let search = run_blocking(move || {
-            let start = start_of(&handle, &command, end)?;
-            let scan = Scan::new(
-                route.topic.name.as_str(),
-                partition,
-                &command.key,
-                start..end,
-                bytes_max,
-            );
-            scan.run(&mut index, |from, bytes| handle.read_committed(from, bytes))
-        });
-        let mut page = search.await.expect("the blocking search does not panic");
-
-        if let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut page {
+        if let Err(SearchError::Read(FetchError::Corrupt { asked, is_repairing, .. })) = &mut page {
             *is_repairing = self.hosting.note_damage(&known.image, partition, *asked);
         }
         Ok(SearchPage { hidden_offsets, ..page? })
     }
-}
 
-/// The first offset of a page, at most `end`.
-fn start_of(
-    handle: &PartitionHandle,
-    command: &SearchCommand,
-    end: Offset,
-) -> Result<Offset, FetchError> {
-    let log_start = handle.progress().log_start();
-    let mut start = log_start;
-    if let Some(since) = command.since {
-        start = match handle.offset_for_timestamp(since) {
-            Ok(Some((offset, _))) => offset,
-            Ok(None) => end,
-            // The log was trimmed during the lookup.
-            Err(ReadError::OffsetOutOfRange { .. }) => return Err(RouteError::NotReady.into()),
-            Err(error) => return Err(FetchError::from_read(&error, log_start)),
-        };
+    /// The first offset of a page, at most `end`.
+    async fn start_of(
+        &self,
+        handle: &PartitionHandle,
+        command: &SearchCommand,
+        end: Offset,
+        principal: &str,
+        deadline: Deadline,
+    ) -> Result<Offset, FetchError> {
+        let log_start = handle.progress().log_start();
+        let mut start = log_start;
+        if let Some(since) = command.since {
+            let log = handle.clone();
+            let find = move || log.offset_for_timestamp(since);
+            let reader = ColdReader::random(principal);
+            start = match self.node.read(&reader, Some(deadline), find).await {
+                Ok(Some((offset, _))) => offset,
+                Ok(None) => end,
+                // The log was trimmed during the lookup.
+                Err(ReadError::OffsetOutOfRange { .. }) => return Err(RouteError::NotReady.into()),
+                Err(error) => return Err(FetchError::from_read(&error, log_start)),
+            };
+        }
+        Ok(start.max(command.from).min(end))
     }
-    Ok(start.max(command.from).min(end))
+
+    /// Repeats a scan whose first batch must be loaded from the archive. Other searches run during
+    /// the load.
+    async fn scan_until_progress(
+        &self,
+        scan: Arc<ScanJob>,
+        principal: &str,
+        deadline: Deadline,
+    ) -> Result<SearchPage, SearchError> {
+        let clock = &self.node.clock;
+        let mut pin = None;
+        loop {
+            // The job owns the lock, so a client that cancels its calls cannot run several jobs.
+            let locking = Arc::clone(&self.index).lock_owned();
+            let mut index =
+                deadline.timeout(clock, locking).await.map_err(|_| SearchError::Busy)?;
+            let scan = Arc::clone(&scan);
+            let job = run_blocking(move || scan(&mut index));
+            let Scanned { page, miss } = job.await.expect("the blocking search does not panic")?;
+
+            let Some(miss) = miss else { return Ok(page) };
+            if page.next > page.start {
+                return Ok(page);
+            }
+
+            let not_loaded = ArchiveError::from(&miss);
+            let load = pin.insert(self.node.load(miss, &ColdReader::sequential(principal)));
+            let waited = deadline.timeout(clock, load.wait()).await;
+            let loaded = waited.unwrap_or_else(|_| Err(load.failure().unwrap_or(not_loaded)));
+            loaded.map_err(FetchError::from)?;
+        }
+    }
 }

@@ -92,7 +92,7 @@ impl Log {
         let mut searched = Searched::default();
         while from < end {
             let scan = Scan::new("fees", PARTITION, key, from..end, usize::MAX);
-            let page = scan.run(&mut self.index, read).unwrap();
+            let page = scan.run(&mut self.index, read).unwrap().page;
             assert!(from < page.next && page.next <= end, "{from}..{}", page.next);
             from = page.next;
             searched.pages += 1;

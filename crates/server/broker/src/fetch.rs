@@ -1,6 +1,7 @@
 //! Fetch: reads committed batches from several partitions within byte limits, and waits for them if
 //! there are none.
 
+mod loads;
 mod memory;
 mod rack;
 mod round;
@@ -10,6 +11,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_access::Principal;
 use quipu_consensus::RaftGroupStatus;
 use quipu_node::{Known, long_poll};
 use quipu_runtime::{Deadline, run_blocking};
@@ -21,6 +23,7 @@ use tokio::sync::watch;
 use crate::Broker;
 use crate::error::RouteError;
 
+use loads::Loads;
 pub(crate) use memory::{FetchMemory, Reservation};
 pub use memory::{FetchPermit, FetchQuota};
 pub use quipu_node::FetchError;
@@ -33,6 +36,10 @@ pub const BYTES_MAX_DEFAULT: usize = 1 << 20;
 /// How long a fetch waits for a quorum to confirm that a topic does not exist, or that an offset is
 /// above the end of its partition.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a fetch without batches lasts at least, while the archive is being read or has failed.
+/// Its client would otherwise repeat it without a pause.
+const ARCHIVE_WAIT: Duration = Duration::from_millis(500);
 
 /// How many partitions may be skipped because their next batch does not fit into the rest of the
 /// response. After that, the remaining partitions wait for a later fetch. Stopping at the first
@@ -113,6 +120,9 @@ pub struct FetchedBatches {
     pub last_stable: Offset,
     /// The batches in order. The first one contains the requested offset.
     pub batches: Vec<Bytes>,
+    /// Whether the batches, and possibly the previous checksum, are absent because they are being
+    /// loaded from the archive.
+    pub is_loading: bool,
     /// See [`quipu_partition::PartitionHandle::checksum_before`]. `None` unless it was requested.
     pub previous_checksum: Option<u32>,
     /// The follower from which to fetch instead. There are no batches then.
@@ -124,7 +134,7 @@ impl Broker {
     /// changes, or the deadline passes.
     ///
     /// Errors are reported per partition. Dropping the future stops reading.
-    pub(crate) async fn fetch(&self, mut command: FetchCommand) -> Fetched {
+    pub(crate) async fn fetch(&self, mut command: FetchCommand, principal: &Principal) -> Fetched {
         let partitions = command
             .positions
             .iter()
@@ -145,11 +155,32 @@ impl Broker {
             Box::pin(self.wait_as_follower(&command, &positions)).await;
         }
 
-        let mut fetch = Fetch::new(&command, read_previous_checksums(&command, positions).await);
+        let fetch = Fetch::new(&command, read_previous_checksums(&command, positions).await);
+        let mut fetched = self.run_rounds(&mut command, fetch, principal).await;
+
+        self.note_damage(&known, &mut fetched.partitions);
+        if is_in_rack {
+            self.refer_errors_to_leader(&known, &mut fetched.partitions);
+        }
+        self.confirm_ends(&mut fetched.partitions).await;
+        self.count_fetched(&known, &fetched);
+        fetched
+    }
+
+    /// Alternates between reading and waiting until the response is due.
+    async fn run_rounds(
+        &self,
+        command: &mut FetchCommand,
+        mut fetch: Fetch<Source>,
+        principal: &Principal,
+    ) -> Fetched {
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
+        let mut loads = Loads::new(&self.node, principal, command.bytes_max);
+        let archive_deadline = Deadline::after(self.clock(), ARCHIVE_WAIT);
 
         loop {
+            let pins = loads.take_ended(&mut fetch.positions);
             fetch.refresh_bounds();
             if fetch.has_work() {
                 let memory = &self.inner.fetch_memory;
@@ -163,6 +194,8 @@ impl Broker {
                     permit.grow(permits, fetch.bytes());
                 }
             }
+            loads.start(&mut fetch.positions, fetch.first);
+            drop(pins);
 
             if !fetch.is_done() && !command.deadline.is_past(self.clock()) && self.is_isolated() {
                 self.end_without_majority(&mut fetch);
@@ -171,29 +204,24 @@ impl Broker {
                 break;
             }
 
+            let deadline = fetch.deadline(command.deadline, archive_deadline);
             let watches = fetch.positions.iter_mut().filter_map(Position::watch);
-            let waiting =
-                long_poll::wait(watches, &mut status_watches, self.clock(), command.deadline);
+            let waiting = long_poll::wait(watches, &mut status_watches, self.clock(), deadline);
             tokio::select! {
                 biased;
                 woken = waiting => if woken == long_poll::Woken::Deadline { break },
                 () = self.next_isolation() => {}
+                () = loads.wait_for_any() => if deadline.is_past(self.clock()) { break },
             }
             self.recheck_leadership(&mut fetch, &mut status_watches, &command.rack_nodes);
-            if is_in_rack {
+            if command.rack_nodes.contains(&self.node.id) {
                 // A leader that has stepped down continues the fetch as a follower.
-                self.limit_follower_wait(&mut command, &fetch.positions);
+                self.limit_follower_wait(command, &fetch.positions);
             }
         }
 
-        let mut fetched = Fetched { partitions: fetch.finish(), permit };
-        self.note_damage(&known, &mut fetched.partitions);
-        if is_in_rack {
-            self.refer_errors_to_leader(&known, &mut fetched.partitions);
-        }
-        self.confirm_ends(&mut fetched.partitions).await;
-        self.count_fetched(&known, &fetched);
-        fetched
+        loads.report_failures(&mut fetch.positions);
+        Fetched { partitions: fetch.finish(), permit }
     }
 
     /// Confirms with a quorum each `OffsetOutOfRange` for an offset above the high watermark. A
@@ -369,7 +397,7 @@ async fn read_available(mut fetch: Fetch<Source>) -> Fetch<Source> {
 }
 
 /// One partition of a fetch in progress.
-pub(crate) struct Position<R> {
+pub(crate) struct Position<R: Readable> {
     topic: TopicId,
     partition: PartitionIndex,
     gaps: OffsetGaps,
@@ -379,6 +407,10 @@ pub(crate) struct Position<R> {
 impl<R: Readable> Position<R> {
     fn watch(&mut self) -> Option<&mut watch::Receiver<Progress>> {
         self.state.as_mut().ok().map(|reader| &mut reader.watch)
+    }
+
+    fn has_archive_error(&self) -> bool {
+        matches!(self.state, Err(FetchError::Archive(_)))
     }
 
     /// Runs a step of the reader, unless the position has failed. An error fails the position.
@@ -391,7 +423,7 @@ impl<R: Readable> Position<R> {
 }
 
 /// A fetch in progress.
-pub(crate) struct Fetch<R> {
+pub(crate) struct Fetch<R: Readable> {
     positions: Vec<Position<R>>,
     bytes_min: usize,
     bytes_max: usize,
@@ -482,7 +514,23 @@ impl<R: Readable> Fetch<R> {
             || self.readers().any(Reader::is_full)
             || self.readers().any(|reader| reader.read_replica.is_some())
             || self.positions.is_empty()
-            || self.positions.iter().any(|position| position.state.is_err())
+            || self.positions.iter().any(|it| it.state.is_err() && !it.has_archive_error())
+    }
+
+    /// When to respond unless the fetch is done. `archive_deadline` is the end of [`ARCHIVE_WAIT`].
+    fn deadline(&self, requested: Deadline, archive_deadline: Deadline) -> Deadline {
+        let has_batches = self.bytes() > 0;
+        if self.positions.iter().any(Position::has_archive_error) {
+            return if has_batches {
+                requested.earlier(archive_deadline)
+            } else {
+                archive_deadline
+            };
+        }
+        if !has_batches && self.readers().any(Reader::is_loading) {
+            return requested.max(archive_deadline);
+        }
+        requested
     }
 
     fn finish(self) -> Vec<FetchedPartition> {

@@ -2,17 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use quipu_access::Principal;
 use quipu_consensus::ReadIndexError;
-use quipu_node::{BoundsError, Known};
-use quipu_partition::ReadError;
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_node::{BoundsError, ColdReader, Known};
+use quipu_partition::{ArchiveError, ReadError};
+use quipu_runtime::Deadline;
 use quipu_types::{
-    Offset, OffsetGaps, OperationError, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId,
+    Offset, OffsetGaps, OperationError, PartitionId, PartitionIndex, Progress, ShardId,
+    TimestampMs, TopicId,
 };
 
 use crate::Broker;
 use crate::error::{RETRY_LATER, RouteError};
 use crate::fetch::Isolation;
+
+/// How many lookups of a request run at a time, so that their waits for the archive overlap.
+const CONCURRENT_LOOKUPS_MAX: usize = 8;
 
 /// The kind of offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +31,12 @@ pub enum OffsetSpec {
     At(TimestampMs),
     /// First offset with the largest timestamp.
     MaxTimestamp,
+    /// First offset that the leader reads from its disk.
+    EarliestLocal,
+    /// Last kept offset that is in the archive, if any.
+    LatestArchived,
+    /// The offset after [`Self::LatestArchived`], at which the next upload starts.
+    EarliestUnarchived,
 }
 
 /// An offset lookup for one partition.
@@ -40,7 +51,7 @@ pub struct OffsetQuery {
     pub isolation: Isolation,
 }
 
-/// The result of a lookup. It has no offset if no record is at or after the requested time.
+/// The result of a lookup. It has no offset if no record matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FoundOffset {
     /// The offset.
@@ -61,6 +72,9 @@ pub enum ListOffsetsError {
     /// The end of the partition could not be confirmed.
     #[error(transparent)]
     Bounds(#[from] BoundsError),
+    /// The archive cannot be read.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
     /// Stored bytes failed their checksum.
     #[error("stored bytes are damaged: {cause}")]
     #[op(DataCorrupt)]
@@ -88,15 +102,21 @@ impl Broker {
     pub(crate) async fn list_offsets(
         &self,
         queries: &[OffsetQuery],
+        principal: &Principal,
         deadline: Deadline,
     ) -> Vec<Result<FoundOffset, ListOffsetsError>> {
         let partitions = queries.iter().map(|query| PartitionId::new(query.topic, query.partition));
         let known = self.node.image_with_partitions(partitions, deadline).await;
         let confirmations = self.confirm_leadership(&known, queries, deadline).await;
+        let reader = ColdReader::random(&principal.to_string());
 
         let mut results = Vec::with_capacity(queries.len());
-        for query in queries {
-            results.push(self.find_offset(&known, query, &confirmations).await);
+        for chunk in queries.chunks(CONCURRENT_LOOKUPS_MAX) {
+            let mut lookups = Vec::with_capacity(chunk.len());
+            for query in chunk {
+                lookups.push(self.find_offset(&known, query, &confirmations, &reader, deadline));
+            }
+            results.extend(futures::future::join_all(lookups).await);
         }
         results
     }
@@ -128,6 +148,8 @@ impl Broker {
         known: &Known,
         query: &OffsetQuery,
         confirmations: &Confirmations,
+        reader: &ColdReader,
+        deadline: Deadline,
     ) -> Result<FoundOffset, ListOffsetsError> {
         let route = known.route(query.topic, query.partition)?;
         let shard = self.node.led_shard(route.shard)?;
@@ -149,20 +171,37 @@ impl Broker {
                 None => Err(RouteError::NotReady.into()),
             },
             OffsetSpec::At(time) => {
-                find_by_time(move || handle.offset_for_timestamp(time), end).await
+                let find = move || handle.offset_for_timestamp(time);
+                found_by_time(self.node.read(reader, Some(deadline), find).await, end)
             }
             OffsetSpec::MaxTimestamp => {
-                find_by_time(move || handle.offset_of_max_timestamp(end), end).await
+                let find = move || handle.offset_of_max_timestamp(end);
+                found_by_time(self.node.read(reader, Some(deadline), find).await, end)
+            }
+            OffsetSpec::EarliestLocal => Ok(without_timestamp(handle.local_start())),
+            OffsetSpec::LatestArchived => {
+                let last = last_archived(handle.archive().end(), handle.progress());
+                Ok(last.map(without_timestamp).unwrap_or_default())
+            }
+            OffsetSpec::EarliestUnarchived => {
+                let last = last_archived(handle.archive().end(), handle.progress());
+                Ok(last.map(|last| without_timestamp(last.plus(1))).unwrap_or_default())
             }
         }
     }
 }
 
-async fn find_by_time(
-    find: impl FnOnce() -> Result<Option<(Offset, TimestampMs)>, ReadError> + Send + 'static,
+/// The last offset that is both archived and kept.
+fn last_archived(archive_end: Offset, bounds: Progress) -> Option<Offset> {
+    (archive_end > bounds.log_start()).then(|| Offset::new(archive_end.get() - 1))
+}
+
+/// Converts the result of a lookup by time for a reader that sees the offsets below `end`.
+fn found_by_time(
+    result: Result<Option<(Offset, TimestampMs)>, ReadError>,
     end: Offset,
 ) -> Result<FoundOffset, ListOffsetsError> {
-    match run_blocking(find).await.expect("the blocking lookup does not panic") {
+    match result {
         Ok(Some((offset, timestamp))) if offset < end => Ok(FoundOffset {
             offset: Some(offset),
             timestamp: Some(timestamp),
@@ -178,6 +217,8 @@ async fn find_by_time(
                 }
                 ReadError::Corrupt(_) => ListOffsetsError::Corrupt { cause },
                 ReadError::Io(_) => ListOffsetsError::Io { cause },
+                ReadError::Cold(miss) => ArchiveError::from(&miss).into(),
+                ReadError::Archive(error) => error.into(),
             })
         }
     }

@@ -446,6 +446,7 @@ impl Broker {
                 shard: shard.id(),
                 partition,
                 batch: batch.clone(),
+                deadline,
             })
         } else {
             None

@@ -195,7 +195,8 @@ impl<'a> Search<'a> {
                 }
                 self.findings.borrow_mut().denied.insert(topic);
             } else {
-                if error.is_unavailable() {
+                // The shard's other partitions may not need the archive.
+                if error.is_unavailable() && error.code() != Some(ErrorCode::ArchiveUnavailable) {
                     self.unavailable_shards.borrow_mut().insert(shard);
                 }
                 self.add_problem(subject, &error);

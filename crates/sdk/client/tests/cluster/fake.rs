@@ -1,6 +1,6 @@
 //! A cluster of fake nodes: any number of gRPC servers that share one model of the topics.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -81,6 +81,10 @@ pub(crate) struct State {
     pub(crate) fetches: Vec<u64>,
     /// The number of upcoming fetch requests that end their stream instead of getting a response.
     pub(crate) break_fetches: u32,
+    /// The results of the upcoming fetches, which replace those from the log.
+    pub(crate) fetch_results: VecDeque<v1::FetchedPartition>,
+    /// For each of those fetches, whether it requested the previous checksum.
+    pub(crate) checksum_requests: Vec<bool>,
     /// The number of upcoming changes of topics that fail with an unknown effect.
     pub(crate) unknown_changes: u32,
     /// The `timeout_ms` of each change of a topic.
@@ -187,6 +191,8 @@ impl Cluster {
             refused: 0,
             fetches: Vec::new(),
             break_fetches: 0,
+            fetch_results: VecDeque::new(),
+            checksum_requests: Vec::new(),
             unknown_changes: 0,
             timeouts_ms: Vec::new(),
             cancelling_nodes: BTreeSet::new(),
@@ -386,6 +392,11 @@ impl State {
     fn fetch(&mut self, node: u64, position: &v1::FetchPosition) -> Option<v1::FetchedPartition> {
         if self.deposed.contains(&node) {
             return None;
+        }
+        if let Some(result) = self.fetch_results.pop_front() {
+            self.checksum_requests.push(position.wants_previous_checksum);
+            let topic_id = position.topic_id.clone();
+            return Some(v1::FetchedPartition { topic_id, ..result });
         }
         let mut answer = v1::FetchedPartition {
             topic_id: position.topic_id.clone(),

@@ -10,7 +10,7 @@ use quipu_client::{
 use quipu_proto::v1;
 use quipu_types::record::{BatchHeader, TimestampType};
 
-use crate::fake::{Act, Cluster, soon};
+use crate::fake::{Act, Cluster, error, soon};
 
 /// Stores `count` records, numbered from 0, in batches of `batch` records. Their timestamps are one
 /// second apart.
@@ -311,6 +311,42 @@ async fn a_partition_that_cannot_be_read_ends_the_reader_with_the_reason() {
     let text = error.to_string();
     assert!(text.starts_with("read fees/0: timed out after "), "{text}");
     assert!(error.is_unavailable());
+}
+
+/// The results of two fetches during an outage of the archive: a load, and its failure.
+fn failing_load() -> [v1::FetchedPartition; 2] {
+    let failure = error(ErrorCode::ArchiveUnavailable, v1::Effect::None, soon(), &[]);
+    [
+        v1::FetchedPartition { is_loading: true, ..Default::default() },
+        v1::FetchedPartition { error: Some(failure), ..Default::default() },
+    ]
+}
+
+#[tokio::test]
+async fn a_replay_keeps_its_position_and_requests_the_checksum_until_a_load_succeeds() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 3, 3).await;
+    cluster.lock().fetch_results.extend(failing_load());
+
+    let replay = client.replay("fees").on_out_of_range(OutOfRange::Latest).open().await.unwrap();
+    let records: Vec<Record> = replay.try_collect().await.unwrap();
+
+    assert_eq!(values(&records), [0, 1, 2]);
+    assert_eq!(cluster.lock().checksum_requests, [true, true]);
+}
+
+#[tokio::test]
+async fn an_outage_of_the_archive_ends_the_reader_although_new_loads_start() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 1, 1).await;
+    cluster.lock().fetch_results.extend((0..100).flat_map(|_| failing_load()));
+
+    let builder = client.replay("fees").give_up_after(Duration::from_millis(300));
+    let error = builder.open().await.unwrap().next().await.unwrap().unwrap_err();
+
+    assert_eq!(error.code(), Some(ErrorCode::ArchiveUnavailable));
 }
 
 #[tokio::test]

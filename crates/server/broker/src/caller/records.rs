@@ -130,7 +130,7 @@ impl Caller {
 
             let fetched = tokio::select! {
                 biased;
-                fetched = self.broker().fetch(allowed) => fetched,
+                fetched = self.broker().fetch(allowed, self.principal()) => fetched,
                 _ = self.wait_until_denied(still_allowed), if !topics.is_empty() => continue,
             };
             if topics.is_empty() || self.rights().and_then(|rights| still_allowed(&rights)).is_ok()
@@ -153,7 +153,11 @@ impl Caller {
         let checks = self.check_topics(Action::Describe, topics.into_iter()).await;
         let results = self
             .broker()
-            .list_offsets(&allowed_items(queries.iter().copied(), &checks), deadline)
+            .list_offsets(
+                &allowed_items(queries.iter().copied(), &checks),
+                self.principal(),
+                deadline,
+            )
             .await;
         merge_results(checks, results, |_, error| Err(error.into()))
     }
@@ -172,7 +176,8 @@ impl Caller {
 
         let partition = command.partition;
         let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
-        let page = self.broker().search().page(command, bytes_max, deadline).await?;
+        let principal = self.principal().to_string();
+        let page = self.broker().search().page(command, &principal, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
         self.record_read_offsets(partition, page.events.iter().map(|event| event.offset));
         Ok(page)

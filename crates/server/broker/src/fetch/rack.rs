@@ -93,7 +93,9 @@ impl Broker {
             let is_unreadable = match &partition.result {
                 Ok(_) | Err(FetchError::Route(_)) => continue,
                 Err(FetchError::OffsetOutOfRange { .. }) => false,
-                Err(FetchError::Corrupt { .. } | FetchError::Io { .. }) => true,
+                Err(
+                    FetchError::Corrupt { .. } | FetchError::Io { .. } | FetchError::Archive(_),
+                ) => true,
             };
             let id = PartitionId::new(partition.topic, partition.partition);
             let Some(shard) = known.image.shard_of(id) else { continue };

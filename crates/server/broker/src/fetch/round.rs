@@ -3,7 +3,7 @@
 //! are its log start and its high watermark.
 
 use bytes::Bytes;
-use quipu_partition::PartitionHandle;
+use quipu_partition::{ArchiveError, Miss, PartitionHandle, ReadError};
 use quipu_types::record::{BatchHeader, HEADER_BYTES};
 use quipu_types::{NodeId, Offset, OffsetGaps, Progress, ShardId};
 use tokio::sync::watch;
@@ -13,6 +13,9 @@ use super::{FetchError, FetchedBatches};
 /// The operations that a fetch needs from a partition. The trait lets fetch rounds be tested in
 /// isolation.
 pub(crate) trait Readable: Send + 'static {
+    /// What a read needs from the archive.
+    type Miss;
+
     fn watch(&self) -> watch::Receiver<Progress>;
 
     /// How far a reader may read while the partition has these `bounds`. The default suits a
@@ -28,7 +31,17 @@ pub(crate) trait Readable: Send + 'static {
         from: Offset,
         bytes_max: usize,
         must_return_batch: bool,
-    ) -> Result<Vec<Bytes>, FetchError>;
+    ) -> Result<Outcome<Vec<Bytes>, Self::Miss>, FetchError>;
+
+    /// See [`PartitionHandle::checksum_before`]. Blocks.
+    fn checksum_before(&self, from: Offset) -> Outcome<Option<u32>, Self::Miss>;
+}
+
+/// The result of a read that has not failed.
+pub(crate) enum Outcome<T, M> {
+    Ready(T),
+    /// The data must be loaded from the archive first.
+    Cold(M),
 }
 
 /// The offsets that limit one reader of a partition. Both are at most the high watermark.
@@ -56,6 +69,8 @@ pub(crate) struct Source {
 }
 
 impl Readable for Source {
+    type Miss = Miss;
+
     fn watch(&self) -> watch::Receiver<Progress> {
         self.handle.watch()
     }
@@ -74,15 +89,38 @@ impl Readable for Source {
         from: Offset,
         bytes_max: usize,
         must_return_batch: bool,
-    ) -> Result<Vec<Bytes>, FetchError> {
+    ) -> Result<Outcome<Vec<Bytes>, Miss>, FetchError> {
         let read = match (self.isolation, must_return_batch) {
             (Isolation::Committed, true) => PartitionHandle::read_committed,
             (Isolation::Committed, false) => PartitionHandle::read_committed_within,
             (Isolation::Uncommitted, true) => PartitionHandle::read,
             (Isolation::Uncommitted, false) => PartitionHandle::read_within,
         };
-        read(&self.handle, from, bytes_max).map_err(|error| FetchError::from_read(&error, from))
+        match read(&self.handle, from, bytes_max) {
+            Ok(batches) => Ok(Outcome::Ready(batches)),
+            Err(ReadError::Cold(miss)) => Ok(Outcome::Cold(miss)),
+            Err(error) => Err(FetchError::from_read(&error, from)),
+        }
     }
+
+    fn checksum_before(&self, from: Offset) -> Outcome<Option<u32>, Miss> {
+        match self.handle.checksum_before(from) {
+            Ok(checksum) => Outcome::Ready(checksum),
+            Err(ReadError::Cold(miss)) if from < self.handle.local_start() => Outcome::Cold(miss),
+            // A reader of local records must not depend on the archive.
+            Err(_) => Outcome::Ready(None),
+        }
+    }
+}
+
+/// How far a reader is in getting its next data from the archive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LoadState {
+    /// The last read needed no load.
+    Unneeded,
+    Awaited,
+    /// The data is in memory, and has not been read yet.
+    Ended,
 }
 
 /// Maximum number of reads of a partition in one round, while they return only batches without
@@ -90,7 +128,7 @@ impl Readable for Source {
 const EMPTY_READS_MAX: usize = 64;
 
 /// A partition and the batches read from it so far.
-pub(crate) struct Reader<R> {
+pub(crate) struct Reader<R: Readable> {
     pub(super) shard: ShardId,
     pub(super) watch: watch::Receiver<Progress>,
     source: R,
@@ -113,6 +151,11 @@ pub(crate) struct Reader<R> {
     /// Whether the last read stopped before the end because the next batch did not fit.
     is_full: bool,
     previous_checksum: Option<u32>,
+    /// Whether `previous_checksum` was requested and is still unknown. No batch is read meanwhile.
+    lacks_previous_checksum: bool,
+    load: LoadState,
+    /// What the last read has missed, until its load starts.
+    miss: Option<R::Miss>,
     /// The follower to which the client is redirected. Nothing is read then.
     pub(super) read_replica: Option<NodeId>,
 }
@@ -120,16 +163,6 @@ pub(crate) struct Reader<R> {
 impl Reader<Source> {
     pub(super) fn gaps(&self) -> OffsetGaps {
         self.source.handle.gaps()
-    }
-
-    /// Reads the checksum of the batch before the first one to read. Blocks.
-    pub(super) fn read_previous_checksum(&mut self) -> Result<(), FetchError> {
-        // An offset above the high watermark has no previous batch, and must fail now. If the log
-        // grew past it before the first read, the client would get records without the checksum by
-        // which it detects a different log.
-        self.refresh_bounds()?;
-        self.previous_checksum = self.source.handle.checksum_before(self.next);
-        Ok(())
     }
 }
 
@@ -153,6 +186,9 @@ impl<R: Readable> Reader<R> {
             has_new_records: false,
             is_full: false,
             previous_checksum: None,
+            lacks_previous_checksum: false,
+            load: LoadState::Unneeded,
+            miss: None,
             read_replica: None,
         }
     }
@@ -173,6 +209,55 @@ impl<R: Readable> Reader<R> {
         self.is_full
     }
 
+    /// Whether there are no batches only because they are being loaded from the archive.
+    pub(super) fn is_loading(&self) -> bool {
+        self.load != LoadState::Unneeded && self.is_empty()
+    }
+
+    /// Returns what must be loaded. The reader has no work until [`Self::end_load`] is called.
+    pub(super) fn take_miss(&mut self) -> Option<R::Miss> {
+        self.miss.take()
+    }
+
+    pub(super) fn end_load(&mut self, failure: Option<ArchiveError>) -> Result<(), FetchError> {
+        match failure {
+            None => self.load = LoadState::Ended,
+            Some(error) if self.is_empty() => return Err(error.into()),
+            // The batches before the failure are served, and the next fetch reports it.
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the data of a read, or notes its miss.
+    fn accept<T>(&mut self, outcome: Outcome<T, R::Miss>) -> Option<T> {
+        match outcome {
+            Outcome::Ready(data) => {
+                self.load = LoadState::Unneeded;
+                Some(data)
+            }
+            Outcome::Cold(miss) => {
+                self.load = LoadState::Awaited;
+                self.miss = Some(miss);
+                None
+            }
+        }
+    }
+
+    /// Reads the checksum of the batch before the first one to read. Blocks.
+    pub(super) fn read_previous_checksum(&mut self) -> Result<(), FetchError> {
+        // An offset above the high watermark has no previous batch, and must fail now. If the log
+        // grew past it before the first read, the client would get records without the checksum by
+        // which it detects a different log.
+        self.refresh_bounds()?;
+
+        let outcome = self.source.checksum_before(self.next);
+        let checksum = self.accept(outcome);
+        self.lacks_previous_checksum = checksum.is_none();
+        self.previous_checksum = checksum.flatten();
+        Ok(())
+    }
+
     /// Records the current bounds. Any later change wakes the long poll.
     pub(super) fn refresh_bounds(&mut self) -> Result<(), FetchError> {
         self.bounds = *self.watch.borrow_and_update();
@@ -189,7 +274,7 @@ impl<R: Readable> Reader<R> {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        if self.read_replica.is_some() {
+        if self.read_replica.is_some() || self.load == LoadState::Awaited {
             return false;
         }
 
@@ -205,6 +290,10 @@ impl<R: Readable> Reader<R> {
         response_bytes_left: usize,
         must_return_batch: bool,
     ) -> Result<usize, FetchError> {
+        if self.lacks_previous_checksum && self.has_work() {
+            self.read_previous_checksum()?;
+        }
+
         let bytes_max = response_bytes_left.min(self.bytes_left());
         if !self.has_work() {
             return Ok(0);
@@ -222,7 +311,7 @@ impl<R: Readable> Reader<R> {
         };
 
         self.bytes += bytes_read;
-        self.is_full = self.next < self.end_offsets.readable;
+        self.is_full = self.next < self.end_offsets.readable && !self.is_loading();
         self.extend_bounds_to_batches();
         Ok(bytes_read)
     }
@@ -245,7 +334,8 @@ impl<R: Readable> Reader<R> {
         for _ in 0..EMPTY_READS_MAX {
             bytes_read +=
                 self.read_once(bytes_max.saturating_sub(bytes_read), must_return_batch)?;
-            if self.has_records || self.next >= self.end_offsets.readable {
+            let is_at_end = self.next >= self.end_offsets.readable;
+            if self.has_records || is_at_end || self.load == LoadState::Awaited {
                 break;
             }
         }
@@ -258,8 +348,11 @@ impl<R: Readable> Reader<R> {
         bytes_max: usize,
         must_return_batch: bool,
     ) -> Result<usize, FetchError> {
+        let outcome = self.source.read(self.next, bytes_max, must_return_batch)?;
+        let Some(buffers) = self.accept(outcome) else { return Ok(0) };
+
         let mut bytes_read = 0;
-        for buffer in self.source.read(self.next, bytes_max, must_return_batch)? {
+        for buffer in buffers {
             bytes_read += buffer.len();
             self.push_batches(buffer);
         }
@@ -289,10 +382,11 @@ impl<R: Readable> Reader<R> {
         self.batches.push(buffer);
     }
 
-    /// Whether the response must list this partition: batches were read, there is a previous
-    /// checksum or a redirect to return, or the partition's bounds changed during the fetch.
+    /// Whether the response must list this partition: batches were read or are loading, there is a
+    /// previous checksum or a redirect to return, or its bounds changed during the fetch.
     pub(super) fn has_something_to_report(&self) -> bool {
         !self.batches.is_empty()
+            || self.is_loading()
             || self.previous_checksum.is_some()
             || self.read_replica.is_some()
             || self.bounds != self.first_bounds
@@ -303,6 +397,7 @@ impl<R: Readable> Reader<R> {
         FetchedBatches {
             progress: self.bounds,
             last_stable: self.end_offsets.last_stable,
+            is_loading: self.is_loading(),
             batches: self.batches,
             previous_checksum: self.previous_checksum,
             read_replica: self.read_replica,

@@ -1,14 +1,19 @@
 //! Rounds of a fetch over partitions in memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
+use quipu_partition::ArchiveError;
 use quipu_runtime::Clock;
 use quipu_types::record::{BatchBuilder, HEADER_BYTES, Record};
 use quipu_types::{LeaderEpoch, TimestampMs};
 
+use super::round::Outcome;
 use super::*;
+
+const CHECKSUM: u32 = 7;
 
 /// A partition whose batches have one record each.
 #[derive(Clone)]
@@ -17,10 +22,23 @@ struct Fake {
     /// The number of bytes read and the number of reads.
     read: Arc<AtomicUsize>,
     looks: Arc<AtomicUsize>,
+    /// The offsets that must be loaded from the archive.
+    cold: Arc<Mutex<BTreeSet<u64>>>,
     published: watch::Receiver<Progress>,
 }
 
+impl Fake {
+    fn empty_first_batch(&mut self) {
+        let mut header = self.batches[&0][..HEADER_BYTES].to_vec();
+        // The length, which excludes the first 12 bytes.
+        header[8..12].copy_from_slice(&49_i32.to_be_bytes());
+        self.batches.insert(0, header.into());
+    }
+}
+
 impl Readable for Fake {
+    type Miss = u64;
+
     fn watch(&self) -> watch::Receiver<Progress> {
         self.published.clone()
     }
@@ -30,9 +48,14 @@ impl Readable for Fake {
         from: Offset,
         bytes_max: usize,
         must_return_batch: bool,
-    ) -> Result<Vec<Bytes>, FetchError> {
+    ) -> Result<Outcome<Vec<Bytes>, u64>, FetchError> {
         self.looks.fetch_add(1, Ordering::Relaxed);
-        let end = self.published.borrow().high_watermark().get();
+        let first_cold = self.cold.lock().range(from.get()..).next().copied();
+        if first_cold == Some(from.get()) {
+            return Ok(Outcome::Cold(from.get()));
+        }
+
+        let end = first_cold.unwrap_or_else(|| self.published.borrow().high_watermark().get());
         let mut left = bytes_max;
         let mut read: Vec<Bytes> = Vec::new();
         for batch in self.batches.range(from.get()..end).map(|(_, batch)| batch) {
@@ -43,7 +66,15 @@ impl Readable for Fake {
             left = left.saturating_sub(batch.len());
             read.push(batch.clone());
         }
-        Ok(read)
+        Ok(Outcome::Ready(read))
+    }
+
+    fn checksum_before(&self, from: Offset) -> Outcome<Option<u32>, u64> {
+        let previous = from.get() - 1;
+        if self.cold.lock().contains(&previous) {
+            return Outcome::Cold(previous);
+        }
+        Outcome::Ready(Some(CHECKSUM))
     }
 }
 
@@ -62,7 +93,14 @@ fn batch(offset: u64, value_bytes: usize) -> Bytes {
 fn partition(count: u64, value_bytes: usize) -> (Fake, watch::Sender<Progress>) {
     let batches = (0..count).map(|offset| (offset, batch(offset, value_bytes))).collect();
     let (sender, published) = watch::channel(bounds(0, count));
-    (Fake { batches, read: Arc::default(), looks: Arc::default(), published }, sender)
+    let fake = Fake {
+        batches,
+        read: Arc::default(),
+        looks: Arc::default(),
+        cold: Arc::default(),
+        published,
+    };
+    (fake, sender)
 }
 
 fn bounds(log_start: u64, high_watermark: u64) -> Progress {
@@ -282,12 +320,8 @@ async fn memory_is_reserved_only_for_partitions_with_unread_data() {
 #[tokio::test]
 async fn batches_that_compaction_has_emptied_do_not_keep_a_large_batch_out_of_the_response() {
     let [(mut emptied, _first), (mut large, _second)] = [1, 3].map(|count| partition(count, 1_000));
-    let mut header = large.batches[&0][..HEADER_BYTES].to_vec();
-    // The length, which excludes the first 12 bytes.
-    header[8..12].copy_from_slice(&49_i32.to_be_bytes());
-    for fake in [&mut emptied, &mut large] {
-        fake.batches.insert(0, header.clone().into());
-    }
+    emptied.empty_first_batch();
+    large.empty_first_batch();
     let mut fetch = fetch((1, 500), 0, vec![(emptied, 0), (large, 0)]);
     fetch.refresh_bounds();
     fetch.read();
@@ -298,9 +332,7 @@ async fn batches_that_compaction_has_emptied_do_not_keep_a_large_batch_out_of_th
 async fn a_kafka_fetch_waits_at_a_tail_that_compaction_has_emptied() {
     for waits_for_records in [false, true] {
         let (mut fake, published) = partition(2, 10);
-        let mut header = fake.batches[&0][..HEADER_BYTES].to_vec();
-        header[8..12].copy_from_slice(&49_i32.to_be_bytes());
-        fake.batches.insert(0, header.into());
+        fake.empty_first_batch();
         let mut fetch = Fetch { waits_for_records, ..fetch((1, 500), 0, vec![(fake, 0)]) };
         let is_done = [1, 2].map(|end| {
             published.send_replace(bounds(0, end));
@@ -310,4 +342,87 @@ async fn a_kafka_fetch_waits_at_a_tail_that_compaction_has_emptied() {
         });
         assert_eq!(is_done, [!waits_for_records, true]);
     }
+}
+
+/// Loads what the first position has missed.
+fn load(fetch: &mut Fetch<Fake>, fake: &Fake) {
+    let reader = fetch.positions[0].state.as_mut().unwrap();
+    let offset = reader.take_miss().unwrap();
+    fake.cold.lock().remove(&offset);
+    reader.end_load(None).unwrap();
+}
+
+fn fail_load(fetch: &mut Fetch<Fake>) {
+    let failure = ArchiveError::Unavailable { cause: "no response".to_owned() };
+    fetch.positions[0].update(|reader| reader.end_load(Some(failure)));
+}
+
+#[tokio::test]
+async fn cold_partitions_are_reported_as_loading_and_do_not_delay_a_local_one() {
+    let [(cold, _first), (local, _second)] = [1, 1].map(|count| partition(count, 10));
+    cold.cold.lock().insert(0);
+    let mut positions = vec![(cold, 0); MISSES_MAX];
+    positions.push((local, 0));
+    let mut fetch = fetch((1, 1 << 20), 0, positions);
+
+    fetch.read();
+    assert!(fetch.is_done());
+
+    let mut results = Vec::from_iter(fetch.finish().into_iter().map(|it| it.result.unwrap()));
+    assert_eq!(results.pop().unwrap().batches.len(), 1);
+    assert_eq!(results.iter().filter(|it| it.is_loading).count(), MISSES_MAX);
+}
+
+#[tokio::test]
+async fn a_fetch_waits_for_its_cold_previous_checksum_and_then_for_its_cold_batches() {
+    let (fake, _sender) = partition(2, 10);
+    fake.cold.lock().extend([0, 1]);
+    let mut fetch = fetch((1, 1 << 20), 0, vec![(fake.clone(), 1)]);
+    fetch.positions[0].update(Reader::read_previous_checksum);
+
+    for awaited in ["checksum", "batches"] {
+        assert!(!fetch.has_work() && !fetch.is_done(), "{awaited}");
+        load(&mut fetch, &fake);
+        fetch.read();
+    }
+
+    let fetched = fetch.finish().remove(0).result.unwrap();
+    assert_eq!(fetched.previous_checksum, Some(CHECKSUM));
+    assert_eq!(fetched.batches, [batch(1, 10)]);
+    assert!(!fetched.is_loading);
+}
+
+#[tokio::test]
+async fn a_load_prolongs_a_short_wait_and_its_failure_is_reported_after_a_pause() {
+    let clock = Clock::system();
+    let [short, pause, long] =
+        [0, 1, 60].map(|times| Deadline::after(&clock, ARCHIVE_WAIT * times));
+    let (fake, _sender) = partition(1, 10);
+    fake.cold.lock().insert(0);
+    let mut fetch = fetch((1, 1 << 20), 0, vec![(fake, 0)]);
+    let deadlines = |fetch: &Fetch<Fake>| [short, long].map(|it| fetch.deadline(it, pause));
+    assert_eq!(deadlines(&fetch), [short, long]);
+
+    fetch.read();
+    assert_eq!(deadlines(&fetch), [pause, long]);
+
+    fail_load(&mut fetch);
+    assert!(!fetch.is_done());
+    assert_eq!(deadlines(&fetch), [pause, pause]);
+    assert!(matches!(fetch.finish()[0].result, Err(FetchError::Archive(_))));
+}
+
+#[tokio::test]
+async fn empty_batches_before_a_cold_one_are_served_even_if_its_load_fails() {
+    let (mut fake, _sender) = partition(2, 10);
+    fake.empty_first_batch();
+    fake.cold.lock().insert(1);
+    let mut fetch = Fetch { waits_for_records: true, ..fetch((1, 500), 0, vec![(fake, 0)]) };
+
+    fetch.read();
+    assert!(fetch.is_done());
+    assert_eq!(fetch.bytes(), HEADER_BYTES);
+
+    fail_load(&mut fetch);
+    assert_eq!(counts(fetch), [(0, 1)]);
 }

@@ -4,8 +4,9 @@
 //! one id, the stored batch has other records, and an acknowledgement would lose the new ones.
 
 use bytes::Bytes;
-use quipu_partition::{PartitionHandle, ReadError};
-use quipu_runtime::run_blocking;
+use quipu_node::ColdReader;
+use quipu_partition::ReadError;
+use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{AppendError, Appended};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId, ShardId};
@@ -28,12 +29,13 @@ pub(super) struct SentBatch {
     pub(super) shard: ShardId,
     pub(super) partition: PartitionId,
     pub(super) batch: ValidatedBatch,
+    pub(super) deadline: Deadline,
 }
 
 impl SentBatch {
     /// Compares the batch with the stored one that has its producer id, epoch and sequence.
     pub(super) async fn confirm(self, duplicate: Appended) -> Result<Appended, ProduceError> {
-        let Self { broker, shard, partition, batch } = self;
+        let Self { broker, shard, partition, batch, deadline } = self;
         // Only a provisional acknowledgement lacks an offset. It precedes apply, so it never
         // reports a duplicate.
         let offset = duplicate.base_offset.ok_or(UNKNOWN_OUTCOME)?;
@@ -43,33 +45,49 @@ impl SentBatch {
             .get(shard)
             .and_then(|shard| shard.partition(partition))
             .ok_or(UNKNOWN_OUTCOME)?;
-        let _permit = broker.inner.inspection_permits.acquire().await;
-        run_blocking(move || check_is_retry(&log, &batch, offset))
-            .await
-            .unwrap_or(Err(UNKNOWN_OUTCOME))?;
+        if offset >= log.progress().high_watermark() {
+            return Err(UNKNOWN_OUTCOME);
+        }
+
+        // Read at the batch's last offset, which is still in range if the log start has advanced
+        // into the batch. A read returns its first batch even with a limit of 0 bytes.
+        let last_offset = offset.plus(u64::from(batch.record_count()) - 1);
+        let read = move || log.read(last_offset, 0);
+
+        let mut permit = broker.inner.inspection_permits.acquire().await;
+        let mut stored = run_blocking(read.clone()).await.map_err(|_| UNKNOWN_OUTCOME)?;
+        if matches!(stored, Err(ReadError::Cold(_))) {
+            // Other writes need the permit, and must not wait for the archive.
+            drop(permit);
+            let reader = ColdReader::random("duplicates");
+            stored = broker.node.read(&reader, Some(deadline), read).await;
+            permit = broker.inner.inspection_permits.acquire().await;
+        }
+
+        let comparison = run_blocking(move || check_is_retry(&batch, stored, offset)).await;
+        drop(permit);
+        comparison.unwrap_or(Err(UNKNOWN_OUTCOME))?;
         Ok(duplicate)
     }
 }
 
 /// Checks that `sent` has the records of the batch that is stored at `offset`. Blocks.
 fn check_is_retry(
-    log: &PartitionHandle,
     sent: &ValidatedBatch,
+    stored: Result<Vec<Bytes>, ReadError>,
     offset: Offset,
 ) -> Result<(), ProduceError> {
-    let progress = log.progress();
-    if offset >= progress.high_watermark() {
-        return Err(UNKNOWN_OUTCOME);
-    }
-
-    // Read at the batch's last offset, which is still in range if the log start has advanced into
-    // the batch. A read returns its first batch even with a limit of 0 bytes.
-    let last_offset = offset.plus(u64::from(sent.record_count()) - 1);
-    match log.read(last_offset, 0) {
+    match stored {
         Ok(batches) => compare_records(sent, batches, offset),
         // All its offsets are trimmed, so the batch would be deleted even if it had been stored.
         Err(ReadError::OffsetOutOfRange { .. }) => Ok(()),
-        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => Err(UNKNOWN_OUTCOME),
+        Err(
+            ReadError::Closed
+            | ReadError::Corrupt(_)
+            | ReadError::Io(_)
+            | ReadError::Cold(_)
+            | ReadError::Archive(_),
+        ) => Err(UNKNOWN_OUTCOME),
     }
 }
 

@@ -198,6 +198,7 @@ fn split_partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Byte
             partition.log_start = read.progress.log_start().get();
             partition.high_watermark = read.progress.high_watermark().get();
             partition.previous_checksum = read.previous_checksum;
+            partition.is_loading = read.is_loading;
             partition.read_replica = read.read_replica.map(NodeId::get);
             (partition, read.batches)
         }

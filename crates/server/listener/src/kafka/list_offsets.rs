@@ -30,7 +30,7 @@ const PENDING_UPLOAD: i64 = -6;
 
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let deadline = call.default_deadline();
+    let deadline = call.deadline(request.timeout_ms).earlier(call.default_deadline());
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
 
@@ -84,10 +84,9 @@ fn parse_query(
         LATEST => OffsetSpec::Latest,
         EARLIEST => OffsetSpec::Earliest,
         MAX_TIMESTAMP if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
-        EARLIEST_LOCAL if call.version >= WITH_EARLIEST_LOCAL => OffsetSpec::Earliest,
-        // These two queries only check the partition and its leader.
-        LATEST_TIERED if call.version >= WITH_LATEST_TIERED => OffsetSpec::Earliest,
-        PENDING_UPLOAD if call.version >= WITH_PENDING_UPLOAD => OffsetSpec::Earliest,
+        EARLIEST_LOCAL if call.version >= WITH_EARLIEST_LOCAL => OffsetSpec::EarliestLocal,
+        LATEST_TIERED if call.version >= WITH_LATEST_TIERED => OffsetSpec::LatestArchived,
+        PENDING_UPLOAD if call.version >= WITH_PENDING_UPLOAD => OffsetSpec::EarliestUnarchived,
         time @ 0.. => OffsetSpec::At(TimestampMs::new(time)),
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),
@@ -99,10 +98,7 @@ fn encode_result(
     partition: &ListOffsetsPartition,
     result: Result<FoundOffset, KafkaError>,
 ) -> ListOffsetsPartitionResponse {
-    let is_tiered = matches!(partition.timestamp, LATEST_TIERED | PENDING_UPLOAD);
     let (found, error_code) = match result {
-        // No record is in tiered storage, or awaits its upload.
-        Ok(_) if is_tiered => (FoundOffset::default(), KafkaError::None),
         Ok(found) => (found, KafkaError::None),
         Err(error_code) => (FoundOffset::default(), error_code),
     };

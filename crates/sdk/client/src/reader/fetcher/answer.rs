@@ -84,8 +84,9 @@ impl Fetcher {
             let id = PartitionId::new(topic, PartitionIndex::new(fetched.partition));
             let Some(requested) = omitted.remove(&id) else { continue };
 
+            let may_lack_checksum = fetched.is_loading && fetched.previous_checksum.is_none();
             let history_check = match self.current_partition(requested) {
-                Some(partition) if fetched.error.is_none() => {
+                Some(partition) if fetched.error.is_none() && !may_lack_checksum => {
                     partition.check_history(id.index, link, fetched.previous_checksum)
                 }
                 _ => Ok(()),
@@ -125,7 +126,10 @@ impl Fetcher {
         let now = self.started_at.elapsed();
         let observer = self.observer.clone();
         let Some(partition) = self.current_partition(requested) else { return Ok(()) };
-        partition.record_success();
+        // The load may fail again, so it does not end an outage.
+        if !fetched.is_loading {
+            partition.record_success();
+        }
         if let Some(observer) = observer {
             let gaps = v1::OffsetGap::parse_list(&fetched.gaps);
             observer.on_high_watermark(id, generation, fetched.high_watermark, gaps);
@@ -219,6 +223,10 @@ impl Fetcher {
             Retry::At(leader) => {
                 view.set_leader(&partition.topic, requested.id.index.get(), leader);
                 partition.record_redirect(now, leader, error);
+            }
+            // The leader is right, so the metadata needs no refresh.
+            Retry::After(pause) if error.code() == Some(ErrorCode::ArchiveUnavailable) => {
+                partition.back_off(now, pause, error);
             }
             Retry::After(pause) => {
                 partition.forget_leader();

@@ -32,7 +32,7 @@ because there are no share groups. The first may then wait until `--timeout-ms`.
 | `kafka-delete-records.sh` | It works. | `quipu topic trim` |
 | `kafka-features.sh` | `describe` works. `upgrade`, `downgrade` and `disable` fail. | `quipu \
 cluster upgrade` |
-| `kafka-get-offsets.sh` | It works. There is no tiered storage, so `latest-tiered` and \
+| `kafka-get-offsets.sh` | It works. If no record is archived, `latest-tiered` and \
 `earliest-pending-upload` find no offset. | `quipu topic describe` |
 | `kafka-leader-election.sh` | It works. | `quipu shard lead` |
 | `kafka-log-dirs.sh` | It works. | `quipu topic describe` |
