@@ -3,6 +3,10 @@
 
 /// Every name that `quipu_failpoint::hit` is called with, in order.
 pub const POINTS: &[&str] = &[
+    "archive.commit.after",
+    "archive.commit.before",
+    "archive.delete.before",
+    "archive.upload.put.before",
     "broker.commit.answer.before",
     "broker.commit.propose.before",
     "broker.move.adopt.before",

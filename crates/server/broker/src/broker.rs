@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quipu_archive::Archiver;
 use quipu_erasure::{ErasureService, KeyChecks};
 use quipu_groups::Coordinator;
 use quipu_hosting::{FollowerReads, Hosting};
@@ -43,6 +44,7 @@ pub(crate) struct Inner {
     pub(crate) groups: Arc<Coordinator>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) indexes: Arc<Indexes>,
+    pub(crate) archiver: Arc<Archiver>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) schemas: Arc<Schemas>,
     pub(crate) search: Search,

@@ -283,6 +283,7 @@ impl Broker {
             .chain(self.node.clock_problem())
             .chain(self.queues().problem())
             .chain(self.inner.indexes.problem())
+            .chain(self.inner.archiver.problems())
             .collect()
     }
 
@@ -407,6 +408,7 @@ impl Broker {
             (metrics::STORAGE_FULL, usize::from(health.full.is_some())),
         ]);
 
+        self.inner.archiver.refresh_metrics();
         self.inner.hosting.refresh_topics(&image, &self.groups().live().topics()).await;
         let groups = self.node.consensus.groups();
         let roles: Vec<Role> = groups.iter().map(|group| group.status().borrow().role).collect();

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quipu_archive::Archiver;
 use quipu_erasure::{ErasureEnv, ErasureService};
 use quipu_groups::Coordinator;
 use quipu_hosting::{FollowerReads, Hosting};
@@ -38,6 +39,7 @@ impl Broker {
         groups: Arc<Coordinator>,
         queues: Arc<Queues>,
         indexes: Arc<Indexes>,
+        archiver: Arc<Archiver>,
     ) -> Self {
         node.on_call(calls::TRANSFER_LEADER, |local, payload| async move {
             let (shard, node) = Payload::decode(payload).ok_or("payload is not a transfer")?;
@@ -70,6 +72,7 @@ impl Broker {
             groups,
             queues,
             indexes,
+            archiver,
             streams,
             schemas,
             search,
@@ -101,6 +104,7 @@ impl Broker {
             }
         };
         inner.queues.on_damage(repair.clone());
+        inner.archiver.on_damage(repair.clone());
         inner.indexes.on_damage(repair);
 
         let broker = Self { node, inner };

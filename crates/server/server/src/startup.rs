@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quipu_archive::{Archiver, ArchiverEnv};
 use quipu_broker::Broker;
 use quipu_bucket::Bucket;
 use quipu_connections::{Port, PortState, Shares};
@@ -26,7 +27,7 @@ use quipu_metadata::bootstrap::{Enrolled, Enrolment, Settings};
 use quipu_metadata::{Addresses, Bootstrap, Identity, Images};
 use quipu_node::NodeEnv;
 use quipu_queues::Queues;
-use quipu_runtime::{Clock, OnExit, TaskGroup};
+use quipu_runtime::{Clock, OnExit, Rng, TaskGroup};
 use quipu_shard::{CheckpointConfig, Shards, spawn_checkpointer};
 use quipu_types::{NodeId, ShardId};
 use tokio::net::{TcpListener, TcpSocket};
@@ -267,6 +268,8 @@ fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -
         config.storage.group_retention,
         config.kafka.group_session_timeout_ms,
     );
+    let archiver_env = ArchiverEnv::new(config.archive.check_interval, Rng::from_entropy());
+    let archiver = Archiver::start(node, archiver_env);
     let env = HostingEnv {
         opener: Arc::new(opener),
         retention_interval: config.storage.retention_interval,
@@ -275,7 +278,7 @@ fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -
     };
     let hosting = Hosting::start(node, env);
 
-    Broker::start(Arc::clone(node), hosting, groups, queues, indexes)
+    Broker::start(Arc::clone(node), hosting, groups, queues, indexes, archiver)
 }
 
 fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {

@@ -103,6 +103,7 @@ pub fn describe() {
     quipu_metadata::describe_metrics();
     quipu_bucket::describe_metrics();
     quipu_node::describe_metrics();
+    quipu_archive::describe_metrics();
     quipu_hosting::describe_metrics();
     quipu_groups::describe_metrics();
     quipu_indexes::describe_metrics();

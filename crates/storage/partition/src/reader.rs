@@ -291,6 +291,12 @@ impl PartitionHandle {
         self.log.damaged_at_open()
     }
 
+    /// The local segments, oldest first.
+    #[must_use]
+    pub fn extents(&self) -> Vec<Extent> {
+        self.log.extents()
+    }
+
     /// The segment that holds an offset.
     #[must_use]
     pub fn extent_of(&self, offset: Offset) -> Option<Extent> {

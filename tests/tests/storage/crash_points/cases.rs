@@ -207,10 +207,15 @@ const MOVES: &str = "replicas that move are the subject of tests/elasticity";
 const PARTITIONS: &str = "tests/elasticity moves partitions and crashes at each of these";
 const ROTS: &str = "damage to compacted topics is the subject of tests/damage";
 const LAST_RESORT: &str = "tests/recover.rs interrupts quipu recover at each of these";
+const ARCHIVE: &str = "these clusters have no archive";
 const SPARES: &str = "a gibibyte of purged files is kept for reuse";
 
 /// Failpoints that cannot be reached in a role, with the reason.
 pub(crate) const OUT_OF_REACH: &[(&str, &[Role], &str)] = &[
+    ("archive.commit.after", BOTH, ARCHIVE),
+    ("archive.commit.before", BOTH, ARCHIVE),
+    ("archive.delete.before", BOTH, ARCHIVE),
+    ("archive.upload.put.before", BOTH, ARCHIVE),
     ("broker.move.receive.before", BOTH, PARTITIONS),
     ("broker.move.import.before", BOTH, PARTITIONS),
     ("broker.move.seal.before", BOTH, PARTITIONS),

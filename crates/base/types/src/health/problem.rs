@@ -69,6 +69,12 @@ pub enum Problem {
     StreamsUnavailable { topic: TopicName, partition: PartitionIndex, reason: String },
     /// The index of the delays in a partition is not usable on this node.
     DelaysUnavailable { topic: TopicName, partition: PartitionIndex, reason: String },
+    /// This node has been failing to write, check or sweep the archive.
+    ArchiveStalled { reason: String },
+    /// An object that a partition needs is missing or damaged.
+    ArchiveDamaged { topic: TopicName, partition: PartitionIndex, url: String },
+    /// The folder at `url` has the token of another cluster, or one from before `quipu recover`.
+    ArchiveConflict { url: String },
     /// This node's clock differs from those of most nodes. `ahead_s` is negative if it is behind.
     ClockDiffers { ahead_s: i64 },
     /// A port has closed a connection whose responses were not read.

@@ -102,6 +102,15 @@ impl Problem {
                 "partition {topic}/{partition} is damaged at offset {offset} on this node: \
                  {reason}"
             ),
+            Self::ArchiveStalled { reason } => {
+                format!("archiving is stalled on this node: {reason}")
+            }
+            Self::ArchiveDamaged { topic, partition, url } => {
+                format!("the archive of {topic}/{partition} has a missing or damaged object: {url}")
+            }
+            Self::ArchiveConflict { url } => {
+                format!("nothing is deleted from the archive: {url} has another cluster's token")
+            }
             Self::QueueReadFailed { topic, partition, reason } => {
                 format!("queues cannot read partition {topic}/{partition} on this node: {reason}")
             }
@@ -196,6 +205,12 @@ impl Problem {
             Self::AddressShared { .. } => {
                 "set listeners.client-advertise to an address that reaches only this node"
                     .to_owned()
+            }
+            Self::ArchiveDamaged { .. } => {
+                "put the object back, or restore the topic from a backup".to_owned()
+            }
+            Self::ArchiveConflict { .. } => {
+                "stop any copy of this cluster, and run quipu archive claim".to_owned()
             }
             Self::Unknown { advice, .. } => advice.clone()?,
             _ => return None,

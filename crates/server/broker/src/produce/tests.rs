@@ -4,12 +4,13 @@ use std::future::{pending, ready};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quipu_archive::{Archiver, ArchiverEnv};
 use quipu_consensus::{AddressBook, Config, Consensus, PeerIdentity};
 use quipu_groups::Coordinator;
 use quipu_hosting::{Hosting, HostingEnv, OpenShard};
 use quipu_metadata::sim::without_controller;
 use quipu_node::{Node, NodeEnv};
-use quipu_runtime::{Clock, Fatal, TaskGroup};
+use quipu_runtime::{Clock, Fatal, Rng, TaskGroup};
 use quipu_shard::{LocalReplicasError, OpenError, Shard, Shards};
 use quipu_types::record::{BatchBuilder, Record};
 use quipu_types::{ClusterId, DirectoryId, Incarnation, NodeId, ReplicaId, StartHistory};
@@ -69,6 +70,8 @@ pub(crate) fn broker() -> Broker {
         archive_cache_bytes: 16 << 20,
         tasks,
     });
+    let archiver_env = ArchiverEnv::new(Duration::from_secs(300), Rng::seeded(0));
+    let archiver = Archiver::start(&node, archiver_env);
     let env = HostingEnv {
         opener: Arc::new(Nothing),
         retention_interval: Duration::from_secs(30),
@@ -79,7 +82,7 @@ pub(crate) fn broker() -> Broker {
     let indexes = quipu_indexes::Indexes::new(&node, location);
     let groups = Coordinator::new(&node, None, 45_000);
     let queues = quipu_queues::Queues::new(&node, &indexes);
-    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes)
+    Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes, archiver)
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quipu_archive::{Archiver, ArchiverEnv};
 use quipu_broker::Broker;
 use quipu_consensus::{Consensus, PeerIdentity, RaftGroup, Role};
 use quipu_groups::Coordinator;
@@ -214,14 +215,22 @@ impl Process {
         let indexes = Indexes::new(&node, broker_env.index(node.id));
         let queues = Queues::new(&node, &indexes);
         let groups = Coordinator::new(&node, None, 45_000);
+        let archiver_env = ArchiverEnv::new(Duration::from_secs(1), Rng::seeded(self.draw()));
+        let archiver = Archiver::start(&node, archiver_env);
         let env = HostingEnv {
             opener: Arc::new(opener),
             retention_interval: broker_env.retention_interval(),
             scrub_interval: Duration::ZERO,
             duties: vec![groups.clone(), queues.clone()],
         };
-        let broker =
-            Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, indexes);
+        let broker = Broker::start(
+            Arc::clone(&node),
+            Hosting::start(&node, env),
+            groups,
+            queues,
+            indexes,
+            archiver,
+        );
         let routes = quipu_listener::routes(
             &quipu_broker::Gate::new(broker.clone(), Default::default(), Vec::new),
             Default::default(),

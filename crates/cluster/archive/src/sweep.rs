@@ -1,0 +1,244 @@
+//! Deletes the objects of a partition that are trimmed, replaced, or left by failed uploads.
+//!
+//! An object can only be added to the section whose version it has. If a later section does not
+//! name it, none ever will. So a sweep needs no clock, and is safe on a deposed leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::TryStreamExt;
+use quipu_bucket::{ListedObject, Listing};
+use quipu_partition::archive::{CatalogRef, Entry, ObjectName, Section};
+use quipu_shard::Shard;
+use quipu_types::{Offset, PartitionId};
+use serde::{Deserialize, Serialize};
+
+use crate::archiver::Archiver;
+use crate::error::{ArchiveError, Result};
+use crate::folder::Folder;
+use crate::owned::Owned;
+
+/// How many objects are deleted after one check of the owner tokens.
+pub(crate) const DELETIONS_PER_CHECK: usize = 1_000;
+/// `quipu recover` may continue from a lagging replica, which names a replaced catalog.
+const OLD_CATALOGS_KEPT: usize = 8;
+
+/// The amount that a sweep deletes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Garbage {
+    pub objects: u64,
+    pub bytes: u64,
+}
+
+impl Garbage {
+    pub(crate) const fn count(&mut self, object: &ListedObject) {
+        self.objects += 1;
+        self.bytes = self.bytes.saturating_add(object.bytes);
+    }
+}
+
+/// A pass over a partition's folder that finds its garbage.
+struct Scan {
+    folder: Folder,
+    /// `None` after its end.
+    listing: Option<Listing>,
+    /// Objects from this version on may still be named.
+    version: u64,
+    live: BTreeSet<ObjectName>,
+    /// The newest replaced catalogs so far. Their names are ordered by version.
+    old_catalogs: BTreeMap<ObjectName, ListedObject>,
+}
+
+impl Scan {
+    async fn new(
+        folder: Folder,
+        section: &Section,
+        version: u64,
+        log_start: Offset,
+    ) -> Result<Self> {
+        let catalog = folder.read_catalog(section).await?;
+        let entries = catalog.entries().iter().chain(section.entries());
+        let retained = entries.filter(|entry| entry.end > log_start);
+        let mut live: BTreeSet<ObjectName> = retained.map(Entry::name).collect();
+        live.extend(section.catalog().map(CatalogRef::name));
+
+        let listing = Some(folder.list());
+        Ok(Self { folder, listing, version, live, old_catalogs: BTreeMap::new() })
+    }
+
+    /// The next objects to delete, or `None` at the end.
+    async fn next_page(&mut self) -> Result<Option<Vec<ListedObject>>> {
+        let mut page = Vec::new();
+        while page.len() < DELETIONS_PER_CHECK {
+            let Some(listing) = &mut self.listing else { break };
+            let next = listing.try_next().await?;
+            match next {
+                Some(object) => page.extend(self.visit(object)),
+                None => self.listing = None,
+            }
+        }
+        Ok((!page.is_empty()).then_some(page))
+    }
+
+    /// Returns the object if it is garbage, or the old catalog that it displaces.
+    fn visit(&mut self, object: ListedObject) -> Option<ListedObject> {
+        let name = self.folder.parse(&object.name)?;
+        if name.version() >= self.version || self.live.contains(&name) {
+            return None;
+        }
+        if matches!(name, ObjectName::Log { .. }) {
+            return Some(object);
+        }
+
+        self.old_catalogs.insert(name, object);
+        if self.old_catalogs.len() <= OLD_CATALOGS_KEPT {
+            return None;
+        }
+        self.old_catalogs.pop_first().map(|(_, oldest)| oldest)
+    }
+}
+
+impl Owned<'_> {
+    /// Deletes every object with records that is trimmed or that the section does not name.
+    pub(crate) async fn sweep(&mut self) -> Result<()> {
+        let scan = self.begin_sweep().await?;
+        self.archiver.delete_garbage(&self.led.shard, scan).await
+    }
+
+    /// Raises the version, so that no earlier upload can succeed any more.
+    async fn begin_sweep(&mut self) -> Result<Scan> {
+        // A wrong location would appear to have no garbage.
+        self.archiver.check_location(&self.folder.root).await?;
+        self.commit(self.retained_section()).await?;
+
+        let log_start = self.handle.progress().log_start();
+        Scan::new(self.folder.clone(), &self.section, self.section.version(), log_start).await
+    }
+}
+
+impl Archiver {
+    /// Sweeps a partition. Its uploads continue during the deletions.
+    pub(crate) async fn sweep(&self, partition: PartitionId) -> Result<()> {
+        let _slot = self.sweep_slots.acquire().await.expect("the semaphore is never closed");
+        let mut owned = self.own(partition).await?;
+        let scan = owned.begin_sweep().await?;
+        let shard = owned.led.shard.clone();
+        drop(owned);
+
+        // The deletions come first, because a full bucket accepts no new catalog.
+        self.delete_garbage(&shard, scan).await?;
+        self.shorten_catalog(partition).await
+    }
+
+    async fn delete_garbage(&self, shard: &Shard, mut scan: Scan) -> Result<()> {
+        while let Some(page) = scan.next_page().await? {
+            // After a restart, this replica must not begin with a state that needs the objects.
+            let checkpoint = shard.group().checkpoint().await;
+            checkpoint.map_err(|error| ArchiveError::Replica { cause: error.to_string() })?;
+
+            let paths: Vec<String> = page.into_iter().map(|object| object.name).collect();
+            self.delete(&scan.folder.root, &paths).await?;
+
+            let partition = scan.folder.partition;
+            tracing::info!(%partition, objects = paths.len(), "swept the archive of a partition");
+        }
+        Ok(())
+    }
+
+    /// Removes the trimmed entries from the catalog, whose sums would otherwise include them.
+    async fn shorten_catalog(&self, partition: PartitionId) -> Result<()> {
+        let mut owned = self.own(partition).await?;
+        let Some(&catalog) = owned.section.catalog() else { return Ok(()) };
+        if owned.handle.progress().log_start() <= catalog.start {
+            return Ok(());
+        }
+
+        let retained_start = owned.entries().await?.first().map(|entry| entry.start);
+        if retained_start == Some(catalog.start) { Ok(()) } else { owned.spill().await }
+    }
+
+    /// Measures what sweeps would delete from a partition. This includes the objects of another
+    /// cluster with higher versions, which become garbage as the version rises.
+    ///
+    /// # Errors
+    /// This node does not lead the partition, or the bucket is unavailable.
+    pub async fn sweep_plan(&self, partition: PartitionId) -> Result<Garbage> {
+        let _slot = self.sweep_slots.acquire().await.expect("the semaphore is never closed");
+        let hosted = self.led(partition)?.hosted;
+        let log_start = hosted.handle.progress().log_start();
+        let folder = Folder::of(&self.node, partition)?;
+        let mut scan = Scan::new(folder, &hosted.archive(), u64::MAX, log_start).await?;
+
+        let mut garbage = Garbage::default();
+        while let Some(page) = scan.next_page().await? {
+            for object in &page {
+                garbage.count(object);
+            }
+        }
+        Ok(garbage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quipu_bucket::MemoryBucket;
+
+    use super::*;
+
+    fn entry(start: u64) -> Entry {
+        let end = Offset::new(start + 10);
+        Entry {
+            start: Offset::new(start),
+            end,
+            batch_bytes: 100,
+            index_bytes: 100,
+            ..<_>::default()
+        }
+    }
+
+    /// Has the offsets below 20 in its catalog, and those below 30 in an entry.
+    async fn stored_section(folder: &Folder) -> Section {
+        let mut section = Section::default();
+        section.append(entry(0), Offset::ZERO).unwrap();
+        section.append(entry(10), Offset::ZERO).unwrap();
+        let catalog = section.spill(&<_>::default(), Offset::ZERO, 0).unwrap().unwrap();
+        folder.put(catalog.name, catalog.bytes).await.unwrap();
+
+        section.append(entry(20), Offset::ZERO).unwrap();
+        section
+    }
+
+    #[tokio::test]
+    async fn only_trimmed_objects_and_those_that_can_never_be_named_are_garbage() {
+        let bucket = MemoryBucket::default();
+        let folder = Folder::in_memory(&bucket);
+        let section = stored_section(&folder).await;
+
+        let log = |start, version| folder.path(Entry { version, ..entry(start) }.name());
+        let catalog = |version| folder.path(ObjectName::Catalog { version, random: 20 - version });
+        let garbage = BTreeSet::from([log(0, 0), log(20, 1), log(30, 19), catalog(3)]);
+        let mut kept = vec![log(10, 0), log(20, 0), log(30, 20), catalog(20), log(0, 0) + ".copy"];
+        kept.extend((4..12).map(catalog));
+        for path in garbage.iter().chain(&kept) {
+            bucket.insert(path, Bytes::new());
+        }
+
+        for log_start in [10, 19].map(Offset::new) {
+            let mut scan = Scan::new(folder.clone(), &section, 20, log_start).await.unwrap();
+            let page = scan.next_page().await.unwrap().unwrap();
+            assert_eq!(BTreeSet::from_iter(page.into_iter().map(|object| object.name)), garbage);
+            assert_eq!(scan.next_page().await.unwrap(), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_partition_whose_catalog_is_missing_is_not_swept() {
+        let bucket = MemoryBucket::default();
+        let folder = Folder::in_memory(&bucket);
+        let section = stored_section(&folder).await;
+        bucket.remove(&folder.path(section.catalog().unwrap().name()));
+
+        let scan = Scan::new(folder, &section, 1, Offset::ZERO).await;
+        assert!(matches!(scan, Err(ArchiveError::Load(_))));
+    }
+}
