@@ -164,6 +164,10 @@ uuid_id! {
     ClusterId
 }
 uuid_id! {
+    /// Names the folder of a cluster's archive. Unlike the cluster's id, it outlives a recovery.
+    ArchiveId
+}
+uuid_id! {
     /// Identifies a topic. A topic that is recreated under the same name gets a new id.
     TopicId
 }

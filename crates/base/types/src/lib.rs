@@ -46,7 +46,7 @@ pub use duration::{parse_duration, parse_duration_ms, print_duration};
 pub use effect::{Effect, Retry};
 pub use error_code::ErrorCode;
 pub use ids::{
-    ClusterId, DirectoryId, Incarnation, MetadataVersion, MoveId, NodeId, PartitionId,
+    ArchiveId, ClusterId, DirectoryId, Incarnation, MetadataVersion, MoveId, NodeId, PartitionId,
     PartitionIndex, ProducerEpoch, ProducerId, QueueId, ReplicaId, Sequence, ShardId, StartId,
     TopicId,
 };

@@ -260,7 +260,7 @@ impl Machine {
         state.check_open().map_err(|_| CheckpointError::Stopped)?;
 
         let Some(applied) = state.applied else { return Ok(None) };
-        if state.checkpointed.last_log_id == Some(applied) {
+        if state.checkpointed.last_log_id == Some(applied) && !state.machine.has_local_changes() {
             return Ok(Some(entry_id(&applied).index));
         }
 

@@ -123,6 +123,11 @@ pub trait StateMachine: Send + 'static {
     /// Ends a round of applies by publishing its changes. Replies are sent afterwards.
     fn end_of_round(&mut self);
 
+    /// Whether a checkpoint has work to do even if no entry was applied since the last one.
+    fn has_local_changes(&self) -> bool {
+        false
+    }
+
     /// Captures the effects of all applied entries, and returns the job that makes them durable.
     /// The job also stores `state`, which [`Self::applied_state`] returns after a restart. Applies
     /// and snapshots continue concurrently with that job. No other checkpoint or installation

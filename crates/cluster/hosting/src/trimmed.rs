@@ -34,7 +34,8 @@ struct PartlyTrimmed {
 
 impl PartlyTrimmed {
     fn of(handle: &PartitionHandle) -> Option<Self> {
-        let log_start = handle.eraser().trimmed_end();
+        // The segments know only the local start, below which records may be retained.
+        let log_start = handle.eraser().trimmed_end().min(handle.progress().log_start());
         let segment = handle.extent_of(log_start).filter(|it| it.base < log_start)?;
         Some(Self {
             log_start,

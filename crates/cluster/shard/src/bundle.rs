@@ -4,8 +4,11 @@
 //! The byte layout is in `docs/formats/bundle.md`. Decoding copies nothing: a batch is a slice of
 //! the entry.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_consensus::COMMAND_BYTES_MAX;
+use quipu_partition::archive::Section;
 use quipu_partition::{PartitionCheckpoint, Slot, SlotCheck};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::transaction::ParticipantCommand;
@@ -38,6 +41,8 @@ mod tag {
     pub(super) const CUT: u8 = 10;
     pub(super) const TAKE_OVER: u8 = 11;
     pub(super) const TRIM_UNLESS_HELD: u8 = 12;
+    pub(super) const ARCHIVE: u8 = 13;
+    pub(super) const IMPORT_START: u8 = 14;
     pub(super) const GROUP: u8 = 16;
     pub(super) const QUEUE: u8 = 17;
     pub(super) const APPEND_IF: u8 = 18;
@@ -63,7 +68,9 @@ const TAKE_OVER_BYTES: usize = MOVE_ID_BYTES + 2 * OFFSET_BYTES;
 const DECLARED_BYTES: usize = 8 + OFFSET_BYTES;
 /// Bytes of an `AppendIf` command's body before its batch.
 const APPEND_IF_BYTES: usize = 12;
-/// Bytes of an `Import` command's body before its batch.
+/// Bytes of an `Archive` command's body before its section: whether there is a move, and its id.
+const ARCHIVE_BYTES: usize = 1 + MOVE_ID_BYTES;
+/// Bytes of the body of `Import` before its batch, and of `ImportStart` before its section.
 const IMPORT_BYTES: usize = MOVE_ID_BYTES + OFFSET_BYTES;
 /// Bytes of an `Adopt` command's body before the partition's state.
 const ADOPT_BYTES: usize = MOVE_ID_BYTES + EPOCH_BYTES;
@@ -226,6 +233,26 @@ pub enum PartitionControl {
         /// The partition's state, as returned by the `Seal` command on the source shard.
         state: Bytes,
     },
+    /// Replace the list of a partition's archived objects, unless it has changed since it was read.
+    Archive {
+        /// The partition.
+        partition: PartitionId,
+        /// Identifies the copy of the partition: the move that placed it here, if any.
+        arrived_by: Option<MoveId>,
+        /// The new list, with the version of the one that it replaces.
+        archive: Arc<Section>,
+    },
+    /// Make an incoming partition skip the records that its source has archived.
+    ImportStart {
+        /// The partition.
+        partition: PartitionId,
+        /// The id of the move.
+        by: MoveId,
+        /// The log start on the source shard.
+        log_start: Offset,
+        /// The archived objects on the source shard.
+        archive: Arc<Section>,
+    },
 }
 
 /// The part of a topic's configuration that apply needs. Zero means the node's default.
@@ -280,6 +307,12 @@ pub enum InvalidBundle {
     /// A partition's log start is above its high watermark.
     #[error("bounds of partition {partition} contradict each other")]
     Bounds {
+        /// The affected partition.
+        partition: PartitionId,
+    },
+    /// A list of archived objects is malformed.
+    #[error("the archive section of partition {partition} is inconsistent")]
+    Archive {
         /// The affected partition.
         partition: PartitionId,
     },
@@ -411,6 +444,8 @@ impl Command {
             | tag::UNSEAL
             | tag::ADOPT
             | tag::CUT
+            | tag::ARCHIVE
+            | tag::IMPORT_START
             | tag::TAKE_OVER => PartitionControl::decode(tag, partition, body).map(Self::Control),
             tag::GROUP => Ok(Self::Group(body)),
             tag::QUEUE => quipu_delivery::Command::decode(&body)
@@ -439,7 +474,9 @@ impl PartitionControl {
             | Self::TakeOver { partition, .. }
             | Self::Seal { partition, .. }
             | Self::Unseal { partition, .. }
-            | Self::Adopt { partition, .. } => *partition,
+            | Self::Adopt { partition, .. }
+            | Self::Archive { partition, .. }
+            | Self::ImportStart { partition, .. } => *partition,
         }
     }
 
@@ -455,6 +492,8 @@ impl PartitionControl {
             Self::Seal { .. } => tag::SEAL,
             Self::Unseal { .. } => tag::UNSEAL,
             Self::Adopt { .. } => tag::ADOPT,
+            Self::Archive { .. } => tag::ARCHIVE,
+            Self::ImportStart { .. } => tag::IMPORT_START,
         }
     }
 
@@ -470,6 +509,8 @@ impl PartitionControl {
             Self::Receive { .. } => RECEIVE_BYTES,
             Self::TakeOver { .. } => TAKE_OVER_BYTES,
             Self::Adopt { state, .. } => ADOPT_BYTES + state.len(),
+            Self::Archive { archive, .. } => ARCHIVE_BYTES + archive.encoded_bytes(),
+            Self::ImportStart { archive, .. } => IMPORT_BYTES + archive.encoded_bytes(),
         }
     }
 
@@ -505,6 +546,16 @@ impl PartitionControl {
                 into.put_u64(by.get());
                 into.put_i32(epoch_after.get());
                 into.extend_from_slice(state);
+            }
+            Self::Archive { arrived_by, archive, .. } => {
+                into.put_u8(u8::from(arrived_by.is_some()));
+                into.put_u64(arrived_by.map_or(0, MoveId::get));
+                into.extend_from_slice(&archive.encode());
+            }
+            Self::ImportStart { by, log_start, archive, .. } => {
+                into.put_u64(by.get());
+                into.put_u64(log_start.get());
+                into.extend_from_slice(&archive.encode());
             }
         }
     }
@@ -560,6 +611,17 @@ impl PartitionControl {
                 by: MoveId::new(body.get_u64()),
                 epoch_after: LeaderEpoch::new(body.get_i32()),
                 state: body,
+            }),
+            (tag::ARCHIVE, ARCHIVE_BYTES..) => Ok(Self::Archive {
+                partition,
+                arrived_by: get_optional_move(&mut body)?,
+                archive: parse_section(partition, &body)?,
+            }),
+            (tag::IMPORT_START, IMPORT_BYTES..) => Ok(Self::ImportStart {
+                partition,
+                by: MoveId::new(body.get_u64()),
+                log_start: Offset::new(body.get_u64()),
+                archive: parse_section(partition, &body)?,
             }),
             (tag, found) => Err(InvalidBundle::Body { tag, found }),
         }
@@ -647,6 +709,20 @@ impl Bundle {
 
 fn parse_batch(partition: PartitionId, body: Bytes) -> Result<ValidatedBatch, InvalidBundle> {
     ValidatedBatch::parse(body).map_err(|source| InvalidBundle::Batch { partition, source })
+}
+
+fn parse_section(partition: PartitionId, body: &[u8]) -> Result<Arc<Section>, InvalidBundle> {
+    Section::decode(body).map(Arc::new).ok_or(InvalidBundle::Archive { partition })
+}
+
+fn get_optional_move(body: &mut Bytes) -> Result<Option<MoveId>, InvalidBundle> {
+    let flag = body.get_u8();
+    let id = body.get_u64();
+    match flag {
+        0 if id == 0 => Ok(None),
+        1 => Ok(Some(MoveId::new(id))),
+        _ => Err(InvalidBundle::Reserved),
+    }
 }
 
 fn check_remaining(bytes: &Bytes, needed: usize) -> Result<(), InvalidBundle> {

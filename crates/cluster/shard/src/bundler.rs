@@ -480,6 +480,7 @@ fn append_result(
         | Outcome::Imported(_)
         | Outcome::Cut(_)
         | Outcome::Held(_)
+        | Outcome::Archived(_)
         | Outcome::Sealed { .. }
         | Outcome::Misplaced => {
             // Only a bug leads here. The entry is committed, but its effect is unknown.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_consensus::RaftGroup;
 use quipu_partition::PartitionHandle;
+use quipu_partition::archive::{ArchiveRefused, Section};
 use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_types::limits::{BATCH_BYTES_MAX, SHARD_QUEUE_BYTES_MAX};
 use quipu_types::record::{TimestampType, ValidatedBatch};
@@ -326,6 +327,40 @@ impl Shard {
         deadline: Deadline,
     ) -> impl Future<Output = Result<Outcome, ControlError>> + Send + use<> {
         self.submit(Command::Import { partition, by, log_start, batch }, deadline)
+    }
+
+    /// Replaces the list of a partition's archived objects with `section`, a changed copy of
+    /// [`HostedPartition::archive`]. Returns the new version. Only the leader accepts it.
+    ///
+    /// Dropping the future does not cancel the command.
+    ///
+    /// # Errors
+    /// [`ControlError`]: its `effect` reports whether the command may have been applied. After
+    /// [`ArchiveRefused`], it had no effect.
+    pub async fn archive(
+        &self,
+        partition: PartitionId,
+        arrived_by: Option<MoveId>,
+        section: Section,
+        deadline: Deadline,
+    ) -> Result<Result<u64, ArchiveRefused>, ControlError> {
+        let archive = Arc::new(section);
+        let command = PartitionControl::Archive { partition, arrived_by, archive };
+        let outcome = self.control_as_leader(command, deadline).await?;
+        if let Outcome::Archived(result) = outcome { Ok(result) } else { Err(ControlError::Reply) }
+    }
+
+    /// Takes a checkpoint, which deletes this replica's trimmed and released segments unless they
+    /// are held. It needs neither a leader nor a new entry.
+    ///
+    /// # Errors
+    /// If the replica stops, or the deadline passes. A checkpoint in progress then continues.
+    pub async fn reclaim(&self, deadline: Deadline) -> Result<(), ControlError> {
+        match deadline.timeout(&self.inner.clock, self.inner.group.checkpoint()).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ControlError::Stopping),
+            Err(_) => Err(ControlError::Deadline),
+        }
     }
 
     /// Acquires the membership lock. Hold it while adding a member to the Raft group, or during an

@@ -57,6 +57,7 @@ pub use local_replicas::{LocalReplicas, LocalReplicasError, checkpointed_logs};
 pub use metrics::{Phase, PhaseMetric, describe as describe_metrics};
 pub use ownership::{Ownership, Stage};
 pub use queue::Permit;
+pub use quipu_partition::archive::ArchiveRefused;
 pub use quipu_partition::{Slot, SlotCheck};
 pub use reply::{InvalidReply, Outcome};
 pub use shards::Shards;

@@ -220,7 +220,7 @@ pub fn checkpointed_logs(
             let Key::PartitionCheckpoint(_, partition) = key else { return Err(InvalidRow.into()) };
             let row = PartitionRow::decode(&bytes)?;
             let state = PartitionCheckpoint::decode(&row.checkpoint).map_err(|_| InvalidRow)?;
-            let progress = state.progress();
+            let progress = Progress::new(state.local_start(), state.progress().high_watermark());
             if progress.log_start() < progress.high_watermark() {
                 let parent = generation_root(root, shard, row.generation);
                 logs.push((parent.join(partition.to_string()), progress));

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use quipu_consensus::encoding::Payload;
+use quipu_partition::archive::ArchiveRefused;
 use quipu_partition::{AppendRefused, Appended, Floor};
 use quipu_types::{LeaderEpoch, Progress};
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,8 @@ pub enum Outcome {
     Misplaced,
     /// Nothing was trimmed, because the records are still needed.
     Held(Floor),
+    /// The new version of the partition's archive, or why it is unchanged.
+    Archived(Result<u64, ArchiveRefused>),
 }
 
 /// Bytes cannot be decoded as a reply.
@@ -130,6 +133,8 @@ mod tests {
             Outcome::Sealed { epoch: LeaderEpoch::new(3), state: Bytes::from_static(b"state") },
             Outcome::Misplaced,
             Outcome::Held(Floor { offset: Offset::new(5), holder: QueueId::new(7) }),
+            Outcome::Archived(Ok(7)),
+            Outcome::Archived(Err(ArchiveRefused::Offsets)),
         ]
     }
 
@@ -159,7 +164,7 @@ mod tests {
 
     #[test]
     fn every_outcome_has_the_documented_layout() {
-        let expected: [&[u8]; 20] = [
+        let expected: [&[u8]; 22] = [
             &[0, 42, 7, 44, 1, 1],
             &[1, 0, 6, 1],
             &[1, 1, 18],
@@ -180,6 +185,8 @@ mod tests {
             b"\x0B\x06\x05state",
             &[12],
             &[13, 5, 7],
+            &[14, 0, 7],
+            &[14, 1, 2],
         ];
         let found: Vec<Bytes> = every_outcome().iter().map(Payload::encode).collect();
         assert_eq!(found, expected);

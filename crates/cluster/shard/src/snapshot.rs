@@ -25,12 +25,12 @@ pub(crate) use stage::{StageReader, Staged, StagingSlot};
 /// The first offset of a partition that the follower needs. Both sides compute the same value.
 fn first_missing(row: &ManifestRow, have: &Have) -> Offset {
     // If the follower has the same instance of the partition, and its end offset is within the
-    // leader's log, the transfer continues from that offset.
+    // leader's segments, the transfer continues from that offset.
     if let Some(follower) = have.row(row.partition)
         && follower.opened == row.opened
-        && follower.high_watermark >= row.log_start
+        && follower.high_watermark >= row.log_start.max(row.released_end)
     {
         return follower.high_watermark;
     }
-    row.log_start
+    row.unarchived_start()
 }

@@ -18,6 +18,7 @@ use quipu_consensus::{
 };
 use quipu_group_state::{Groups, RowKey};
 use quipu_kv::{Key, KeyPrefix, Store};
+use quipu_partition::archive::{ArchiveRefused, Section};
 use quipu_partition::{Partition, PartitionCheckpoint, PartitionEnv, SegmentConfig};
 use quipu_types::{EntryId, LogIndex, MoveId, PartitionId, ShardId, TimestampMs};
 
@@ -26,7 +27,7 @@ use crate::error::{StateMachineOpenError, failed};
 use crate::groups::GroupTable;
 use crate::layout::{clear_stages, generation_root, stage_dir};
 use crate::metrics::ShardMetrics;
-use crate::ownership::Ownership;
+use crate::ownership::{Ownership, Stage};
 use crate::reply::{self, Outcome};
 use crate::row::{InvalidRow, PartitionRow, ShardRow};
 use crate::snapshot::{Receiver, Staged, StagingSlot};
@@ -378,6 +379,12 @@ impl ShardStateMachine {
             PartitionControl::Adopt { partition, by, epoch_after, ref state } => {
                 self.apply_adopt(id, partition, by, epoch_after, state)
             }
+            PartitionControl::ImportStart { partition, by, log_start, ref archive } => {
+                Ok(self.apply_import_start(partition, by, log_start, archive))
+            }
+            PartitionControl::Archive { partition, arrived_by, ref archive } => {
+                Ok(Outcome::Archived(self.apply_archive(partition, arrived_by, archive)))
+            }
             PartitionControl::Trim { partition, to }
             | PartitionControl::TrimUnlessHeld { partition, to, .. } => {
                 let Some(hosted) = self.served_partition_mut(partition) else {
@@ -398,6 +405,21 @@ impl ShardStateMachine {
                 Ok(Outcome::Trimmed(progress))
             }
         }
+    }
+
+    /// An incomplete partition accepts the command, because a restore uploads while it imports.
+    fn apply_archive(
+        &mut self,
+        partition: PartitionId,
+        arrived_by: Option<MoveId>,
+        archive: &Section,
+    ) -> Result<u64, ArchiveRefused> {
+        let hosted = self.hosted.get_mut(&partition).ok_or(ArchiveRefused::NotOwner)?;
+        let is_sealed = matches!(hosted.ownership.stage, Stage::Sealed(_));
+        if is_sealed || hosted.ownership.arrived_by != arrived_by {
+            return Err(ArchiveRefused::NotOwner);
+        }
+        hosted.partition.apply_archive(arrived_by, archive)
     }
 
     fn apply_close(&mut self, partition: PartitionId, arrived_by: Option<MoveId>) -> Outcome {
@@ -519,6 +541,11 @@ impl StateMachine for ShardStateMachine {
         self.publish();
         // A replica that applies log entries again no longer needs a partially received snapshot.
         self.staging_slot.clear();
+    }
+
+    fn has_local_changes(&self) -> bool {
+        let mut partitions = self.hosted.values().map(|hosted| &hosted.partition);
+        partitions.any(|partition| partition.is_dirty() || partition.has_release_request())
     }
 
     fn begin_checkpoint(

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_partition::PartitionHandle;
+use quipu_partition::archive::Section;
 use quipu_types::{LeaderEpoch, LogIndex, PartitionId, Progress, Term};
 
 use crate::bundle::PartitionConfig;
@@ -31,6 +32,14 @@ pub struct HostedPartition {
     /// Which move placed the partition on this shard, and whether the partition is moving.
     pub ownership: Ownership,
     pub(crate) epoch_base: i32,
+}
+
+impl HostedPartition {
+    /// The section from which a change of the archive starts. New objects get its version.
+    #[must_use]
+    pub fn archive(&self) -> Section {
+        self.handle.archive().for_copy(self.ownership.arrived_by)
+    }
 }
 
 impl PartitionTable {

@@ -158,7 +158,10 @@ impl Tally {
                     state.follow_trim(to);
                 }
             }
-            PartitionControl::Cut { .. } | PartitionControl::TakeOver { .. } => {}
+            PartitionControl::Cut { .. }
+            | PartitionControl::TakeOver { .. }
+            | PartitionControl::Archive { .. }
+            | PartitionControl::ImportStart { .. } => {}
         }
     }
 

@@ -170,6 +170,7 @@ impl Broker {
             | Outcome::Closed
             | Outcome::Imported(_)
             | Outcome::Cut(_)
+            | Outcome::Archived(_)
             | Outcome::Sealed { .. }
             | Outcome::Misplaced => Err(DeleteRecordsError::Control(ControlError::Reply)),
         }

@@ -14,6 +14,7 @@ use quipu_types::{
     TimestampMs,
 };
 
+use crate::archive::Section;
 use crate::floor::Floor;
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
@@ -29,6 +30,10 @@ const SLOTS_SECTION: u8 = 2;
 const TRANSACTIONS_SECTION: u8 = 3;
 /// The kind of the section that holds the offset gaps. Persisted; never reuse.
 const GAPS_SECTION: u8 = 4;
+/// The kind of the section that lists the archived objects. Persisted; never reuse.
+const ARCHIVE_SECTION: u8 = 5;
+/// The kind of the section that holds the end of the released segments. Persisted; never reuse.
+const RELEASED_SECTION: u8 = 6;
 /// Size of the start and the end of an offset gap.
 const GAP_BYTES: usize = 2 * size_of::<u64>();
 /// Size of a section's kind and length.
@@ -60,6 +65,9 @@ pub struct PartitionCheckpoint {
     pub(crate) slots: Slots,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) gaps: OffsetGaps,
+    pub(crate) archive: Arc<Section>,
+    /// The offset below which this replica relies on the archive.
+    pub(crate) released_end: Offset,
 }
 
 impl Default for PartitionCheckpoint {
@@ -73,6 +81,8 @@ impl Default for PartitionCheckpoint {
             slots: Slots::default(),
             transactions: Arc::default(),
             gaps: OffsetGaps::NONE,
+            archive: Arc::default(),
+            released_end: Offset::ZERO,
         });
         EMPTY.clone()
     }
@@ -116,7 +126,9 @@ impl PartitionCheckpoint {
     pub const BYTES_MAX: usize = HEADER_BYTES
         + PARTITION_PRODUCERS_MAX * PRODUCER_BYTES
         + 3 * PARTITION_BATCHES_KEPT * BATCH_BYTES
-        + 4 * SECTION_HEADER_BYTES
+        + 6 * SECTION_HEADER_BYTES
+        + Section::BYTES_MAX
+        + size_of::<u64>()
         + OffsetGaps::RANGES_MAX * GAP_BYTES
         + Transactions::BYTES_MAX
         + Slots::BYTES_MAX
@@ -256,6 +268,24 @@ impl PartitionCheckpoint {
         &self.gaps
     }
 
+    /// The archived objects.
+    #[must_use]
+    pub fn archive(&self) -> &Arc<Section> {
+        &self.archive
+    }
+
+    /// The first offset that the replica's segments must have.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        self.progress.log_start().max(self.released_end)
+    }
+
+    /// Removes every reference to the archive, for a copy of the partition that has all its batches.
+    pub fn forget_archive(&mut self) {
+        self.archive = Arc::default();
+        self.released_end = Offset::ZERO;
+    }
+
     /// Clears the producer table.
     pub fn forget_producers(&mut self) {
         self.producers = Arc::default();
@@ -285,7 +315,17 @@ impl PartitionCheckpoint {
     /// Never, because the size of the producer table is bounded.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let Self { progress, end, producers, queues, slots, transactions, gaps } = self;
+        let Self {
+            progress,
+            end,
+            producers,
+            queues,
+            slots,
+            transactions,
+            gaps,
+            archive,
+            released_end,
+        } = self;
 
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
@@ -313,6 +353,12 @@ impl PartitionCheckpoint {
         }
         if !gaps.ranges().is_empty() {
             put_section(&mut bytes, GAPS_SECTION, &encode_gaps(gaps));
+        }
+        if **archive != Section::default() {
+            put_section(&mut bytes, ARCHIVE_SECTION, &archive.encode());
+        }
+        if *released_end > Offset::ZERO {
+            put_section(&mut bytes, RELEASED_SECTION, &released_end.get().to_be_bytes());
         }
 
         bytes.put_u32(crc32c::crc32c(&bytes));
@@ -346,6 +392,8 @@ impl PartitionCheckpoint {
         let slots = get_slots(&mut fields, end.next)?;
         let transactions = get_transactions(&mut fields, end.next)?;
         let gaps = get_gaps(&mut fields, end.next)?;
+        let archive = get_archive(&mut fields, progress)?;
+        let released_end = get_released_end(&mut fields, archive.end())?;
 
         if fields.has_remaining() {
             return Err(inconsistent("length"));
@@ -358,6 +406,8 @@ impl PartitionCheckpoint {
             slots,
             transactions: Arc::new(transactions),
             gaps,
+            archive: Arc::new(archive),
+            released_end,
         })
     }
 }
@@ -471,6 +521,25 @@ fn get_gaps(bytes: &mut &[u8], high_watermark: Offset) -> Result<OffsetGaps, Inv
         return Err(inconsistent("offset gaps"));
     }
     Ok(gaps)
+}
+
+fn get_archive(bytes: &mut &[u8], progress: Progress) -> Result<Section, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, ARCHIVE_SECTION) else { return Ok(Section::default()) };
+    let archive = Section::decode(section).ok_or_else(|| inconsistent("archive"))?;
+    if archive == Section::default() || !archive.fits(progress) {
+        return Err(inconsistent("archive"));
+    }
+    Ok(archive)
+}
+
+fn get_released_end(bytes: &mut &[u8], archive_end: Offset) -> Result<Offset, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, RELEASED_SECTION) else { return Ok(Offset::ZERO) };
+    let field = section.try_into().map_err(|_| inconsistent("local start"))?;
+    let released_end = Offset::new(u64::from_be_bytes(field));
+    if released_end == Offset::ZERO || released_end > archive_end {
+        return Err(inconsistent("local start"));
+    }
+    Ok(released_end)
 }
 
 /// Consumes the next section if it is complete and of this kind. A truncated, unknown or misplaced

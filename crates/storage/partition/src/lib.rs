@@ -13,10 +13,12 @@
 //!   Kafka's `read_uncommitted` uses `reader/committed.rs`, which hides open and aborted
 //!   transactions.
 //! - Order of durability: [`Partition::checkpoint`] → the owner stores it durably →
-//!   [`Partition::checkpoint_is_durable`] deletes the trimmed segments.
+//!   [`Partition::checkpoint_is_durable`] deletes the trimmed and the released segments.
+//! - Every retained offset is in a segment or, below the replica's local start, in the [`archive`].
 //! - Start reading at [`Partition`], then `producers.rs`.
 
 mod aborted;
+pub mod archive;
 mod checkpoint;
 mod error;
 mod floor;

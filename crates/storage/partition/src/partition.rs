@@ -1,5 +1,7 @@
 //! The state machine of one partition.
 
+mod archiving;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use quipu_types::{LeaderEpoch, Offset, PartitionId, Progress, QueueId, Timestamp
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::archive::{Section, SharedArchive};
 use crate::checkpoint::PartitionCheckpoint;
 use crate::error::{AppendRefused, StorageError};
 use crate::floor::Floor;
@@ -53,7 +56,7 @@ pub struct Appended {
 /// One partition, owned by its shard.
 ///
 /// Deterministic: the same calls in the same order give the same results and the same bytes on
-/// every replica. Only the segment boundaries are local.
+/// every replica. Only the segment boundaries and the local start are local.
 #[derive(Debug)]
 pub struct Partition {
     id: PartitionId,
@@ -63,12 +66,15 @@ pub struct Partition {
     queues: watch::Sender<Arc<Queues>>,
     slots: Slots,
     transactions: Arc<Transactions>,
+    archive: Arc<Section>,
     published_progress: watch::Sender<Progress>,
     handle: PartitionHandle,
     is_dirty: bool,
     /// The log start of the last checkpoint. Segments below it are deleted once that checkpoint is
     /// durable.
     checkpointed_log_start: Offset,
+    /// The offset below which the last checkpoint relies on the archive.
+    checkpointed_released_end: Offset,
     /// The log end of the last checkpoint.
     checkpointed_end: LogEnd,
     /// The last stable offset of the last checkpoint.
@@ -87,11 +93,11 @@ impl Partition {
         id: PartitionId,
         checkpoint: PartitionCheckpoint,
     ) -> Result<Self, OpenError> {
-        let log_start = checkpoint.progress.log_start();
+        let local_start = checkpoint.local_start();
         let end = checkpoint.end;
         let dir = env.root_dir.join(id.to_string());
         let log =
-            SegmentLog::open(Arc::clone(&env.disk), dir, env.segment.clone(), log_start, end)?;
+            SegmentLog::open(Arc::clone(&env.disk), dir, env.segment.clone(), local_start, end)?;
         Ok(Self::from_log(id, log, checkpoint))
     }
 
@@ -115,8 +121,17 @@ impl Partition {
     }
 
     fn from_log(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
-        let PartitionCheckpoint { progress, end, producers, queues, slots, transactions, gaps } =
-            checkpoint;
+        let PartitionCheckpoint {
+            progress,
+            end,
+            producers,
+            queues,
+            slots,
+            transactions,
+            gaps,
+            archive,
+            released_end,
+        } = checkpoint;
         debug_assert_eq!(
             log.end().next,
             progress.high_watermark(),
@@ -132,6 +147,7 @@ impl Partition {
             published_progress.subscribe(),
             queues.subscribe(),
             shared,
+            SharedArchive::new(Arc::clone(&archive), released_end),
             log.reader(),
             gaps,
         );
@@ -144,10 +160,12 @@ impl Partition {
             queues,
             slots,
             transactions,
+            archive,
             published_progress,
             handle,
             is_dirty: false,
             checkpointed_log_start: progress.log_start(),
+            checkpointed_released_end: released_end,
             checkpointed_end: end,
             checkpointed_stable,
         }
@@ -369,6 +387,10 @@ impl Partition {
             // Publish the transactions while the progress is locked, so that readers get both from
             // the same moment.
             self.handle.transactions.publish(&self.transactions);
+            if self.archive.version() > 0 {
+                self.handle.archive.publish(&self.archive);
+            }
+
             let is_changed = *published_progress != progress;
             *published_progress = progress;
             is_changed
@@ -406,6 +428,7 @@ impl Partition {
 
         self.is_dirty = false;
         self.checkpointed_log_start = self.progress.log_start();
+        self.checkpointed_released_end = self.handle.archive.requested_end();
         self.checkpointed_end = end;
         self.checkpointed_stable = self.transactions.last_stable(self.progress);
 
@@ -413,7 +436,8 @@ impl Partition {
         if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
             producers = Arc::default();
         }
-        PartitionCheckpoint { end, producers, ..self.handover() }
+        let released_end = self.checkpointed_released_end;
+        PartitionCheckpoint { end, producers, released_end, ..self.handover() }
     }
 
     /// The state from which another shard continues the partition. It excludes everything that is
@@ -425,11 +449,12 @@ impl Partition {
         let slots = self.slots.clone();
         let transactions = Arc::clone(&self.transactions);
         let gaps = self.handle.gaps();
+        let archive = Arc::clone(&self.archive);
         let bare = PartitionCheckpoint::bare(self.progress);
-        PartitionCheckpoint { producers, queues, slots, transactions, gaps, ..bare }
+        PartitionCheckpoint { producers, queues, slots, transactions, gaps, archive, ..bare }
     }
 
-    /// Deletes the segments below the log start of the last [`Self::checkpoint`], and makes the
+    /// Deletes the segments below the local start of the last [`Self::checkpoint`], and makes the
     /// segments that it sealed eligible for compaction. Call this after that checkpoint is stored
     /// durably. If the call is skipped, the next open deletes the segments.
     pub fn checkpoint_is_durable(&mut self) {
@@ -442,10 +467,17 @@ impl Partition {
             .transactions
             .mark_checkpoint_durable(self.checkpointed_log_start, self.checkpointed_stable);
 
-        // While a reader holds the log's files, trimmed segments are not deleted. Mark the
-        // partition dirty so that the next checkpoint tries again.
-        self.is_dirty |= self.log.is_held();
-        if let Err(error) = self.log.trim(self.checkpointed_log_start) {
+        let mut local_start = self.checkpointed_log_start;
+        if self.log.is_held() {
+            // While a reader holds the log's files, no segments are deleted. The next checkpoint
+            // tries again.
+            self.is_dirty = true;
+        } else {
+            self.handle.archive.mark_released(self.checkpointed_released_end);
+            local_start = local_start.max(self.checkpointed_released_end);
+        }
+
+        if let Err(error) = self.log.trim(local_start) {
             tracing::warn!(partition = %self.id, %error, "cannot remove trimmed segments");
         }
     }
@@ -459,6 +491,13 @@ impl Partition {
     #[must_use]
     pub fn is_dirty(&self) -> bool {
         self.is_dirty
+    }
+
+    /// Whether [`PartitionHandle::release`] has requested more than the last checkpoint releases.
+    /// Unlike [`Self::is_dirty`], it can become true at any moment.
+    #[must_use]
+    pub fn has_release_request(&self) -> bool {
+        self.handle.archive.requested_end() > self.checkpointed_released_end
     }
 
     /// Which partition this is.
@@ -486,7 +525,9 @@ impl Partition {
 
     /// Installs a snapshot. `batches` are the stored batches from this partition's end onward. If
     /// the snapshot's log start is beyond this partition's end, `batches` begins with the batch
-    /// that contains the snapshot's log start.
+    /// that contains the snapshot's log start. They may also begin later, up to the archive end.
+    ///
+    /// The partition keeps its own section of the archive if that is the later one.
     ///
     /// A checkpoint must follow. Until that checkpoint is durable, a restart finds the old state.
     /// Readers see the snapshot after the next [`Self::publish`].
@@ -499,7 +540,7 @@ impl Partition {
         state: PartitionCheckpoint,
         batches: &mut dyn Iterator<Item = Result<ValidatedBatch, E>>,
     ) -> Result<(), StorageError> {
-        // `end` is not installed, because segment boundaries differ between replicas.
+        // `end` and `released_end` are not installed, because segments differ between replicas.
         let PartitionCheckpoint {
             progress: target,
             end: _,
@@ -508,6 +549,8 @@ impl Partition {
             slots,
             transactions,
             gaps,
+            archive,
+            released_end: _,
         } = state;
         if target.high_watermark() < self.progress.high_watermark()
             || target.log_start() < self.progress.log_start()
@@ -518,18 +561,10 @@ impl Partition {
             )));
         }
 
-        let mut must_reset = self.progress.high_watermark() < target.log_start();
-        for batch in batches {
-            let batch = batch.map_err(|error| snapshot_mismatch(error.to_string()))?;
-            if must_reset {
-                must_reset = false;
-                self.reset(batch.header().base_offset, target.log_start())?;
-            }
-            self.install_batch(&batch)?;
+        if archive.supersedes(&self.archive) {
+            self.archive = archive;
         }
-        if must_reset {
-            self.reset(target.high_watermark(), target.log_start())?;
-        }
+        self.install_batches(target, batches)?;
 
         if self.progress.high_watermark() != target.high_watermark() {
             return Err(snapshot_mismatch(format!(
@@ -564,18 +599,55 @@ impl Partition {
         Ok(())
     }
 
-    /// Continues the log at `base`, skipping a gap that is entirely below the new log start.
-    fn reset(&mut self, base: Offset, log_start: Offset) -> Result<(), StorageError> {
-        if base < self.progress.high_watermark() || base > log_start {
-            return Err(snapshot_mismatch(format!(
-                "first batch at {base}, log start at {log_start}"
-            )));
+    fn install_batches<E: fmt::Display>(
+        &mut self,
+        target: Progress,
+        batches: &mut dyn Iterator<Item = Result<ValidatedBatch, E>>,
+    ) -> Result<(), StorageError> {
+        let unreadable = |error: E| snapshot_mismatch(error.to_string());
+        let Some(first) = batches.next() else {
+            return self.continue_at(target.high_watermark(), target.log_start());
+        };
+
+        let first = first.map_err(unreadable)?;
+        self.continue_at(first.header().base_offset, target.log_start())?;
+        self.install_batch(&first)?;
+
+        for batch in batches {
+            self.install_batch(&batch.map_err(unreadable)?)?;
+        }
+        Ok(())
+    }
+
+    /// Skips to `base` if the offsets before it are archived, or are below the new log start.
+    fn continue_at(&mut self, base: Offset, log_start: Offset) -> Result<(), StorageError> {
+        let end = self.progress.high_watermark();
+        if end < base && base <= self.archive.end() {
+            self.skip_to(base, log_start);
+        } else if end < log_start {
+            if base < end || base > log_start {
+                return Err(snapshot_mismatch(format!(
+                    "first batch at {base}, log start at {log_start}"
+                )));
+            }
+            self.skip_to(base, log_start);
+        }
+        Ok(())
+    }
+
+    /// Discards all segments, and continues the log at `base`.
+    fn skip_to(&mut self, base: Offset, log_start: Offset) {
+        // Concurrent readers must find the retained records in the archive before they miss them in
+        // the segments.
+        if base > log_start {
+            self.handle.archive.publish(&self.archive);
+            self.handle.archive.mark_released(base);
         }
 
         self.log.reset(base);
         self.progress.advance_high_watermark_to(base);
-        self.progress.advance_log_start_to(base);
-        Ok(())
+        self.progress.advance_log_start_to(log_start);
+        self.is_dirty = true;
     }
 
     fn install_batch(&mut self, batch: &ValidatedBatch) -> Result<(), StorageError> {

@@ -15,6 +15,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
+use crate::archive::{Section, SharedArchive};
 use crate::error::ReadError;
 use crate::floor::{Floor, Held, HeldByStream, Wait};
 use crate::retention::{self, Cut, Limits, SealRule};
@@ -28,6 +29,7 @@ pub struct PartitionHandle {
     published: watch::Receiver<Progress>,
     queues: watch::Receiver<Arc<Queues>>,
     pub(crate) transactions: Arc<SharedTransactions>,
+    pub(crate) archive: Arc<SharedArchive>,
     log: SegmentReader,
     gaps: Arc<RwLock<OffsetGaps>>,
     held: watch::Sender<Option<Held>>,
@@ -40,6 +42,7 @@ impl PartitionHandle {
         published: watch::Receiver<Progress>,
         queues: watch::Receiver<Arc<Queues>>,
         transactions: SharedTransactions,
+        archive: SharedArchive,
         log: SegmentReader,
         gaps: OffsetGaps,
     ) -> Self {
@@ -50,6 +53,7 @@ impl PartitionHandle {
             published,
             queues,
             transactions: Arc::new(transactions),
+            archive: Arc::new(archive),
             log,
             gaps: Arc::new(RwLock::new(gaps)),
             held,
@@ -77,6 +81,37 @@ impl PartitionHandle {
 
     pub(crate) fn set_gaps(&self, gaps: OffsetGaps) {
         *self.gaps.write() = gaps;
+    }
+
+    /// The archived objects, as published. While the replica skips to the end of the archive, that
+    /// end may exceed the published high watermark.
+    #[must_use]
+    pub fn archive(&self) -> Arc<Section> {
+        self.archive.section()
+    }
+
+    /// The offset below which this replica relies on the archive, or 0. It rises before segments
+    /// are deleted, and never exceeds the end of a later [`Self::archive`].
+    #[must_use]
+    pub fn released_end(&self) -> Offset {
+        self.archive.released_end()
+    }
+
+    /// The first retained offset that this replica reads from its segments.
+    #[must_use]
+    pub fn local_start(&self) -> Offset {
+        let progress = self.progress();
+        self.released_end().clamp(progress.log_start(), progress.high_watermark())
+    }
+
+    /// Requests the deletion of the sealed segments below `to` that are completely archived. It
+    /// happens when the next checkpoint is durable, or a later one while a [`Hold`] exists.
+    pub fn release(&self, to: Offset) {
+        let to = to.min(self.archive().end());
+        let extents = self.log.extents();
+        if let Some(last) = extents.iter().rfind(|extent| extent.is_sealed && extent.next <= to) {
+            self.archive.request_release(last.next);
+        }
     }
 
     /// Notifies when the published progress changes. The channel closes when the partition is
@@ -337,7 +372,14 @@ impl PartitionHandle {
     /// [`HandoverError`]. Neither partition is changed.
     pub fn hand_over(&self, target: &Self, until: Offset) -> Result<Offset, HandoverError> {
         self.log.hand_over(&target.log, until)?;
-        Ok(self.progress().log_start())
+
+        // Checked afterwards, because a release may run concurrently.
+        let log_start = self.progress().log_start();
+        let released_end = self.released_end();
+        if released_end > log_start {
+            return Err(HandoverError::Released { until: released_end });
+        }
+        Ok(log_start)
     }
 
     /// Whether a sealed segment ends exactly at `offset`.
@@ -346,7 +388,7 @@ impl PartitionHandle {
         self.log.extents().iter().any(|extent| extent.is_sealed && extent.next == offset)
     }
 
-    /// The first stored offset. It is at or below the log start, unless the log has no records.
+    /// The first stored offset. It is at or below the local start.
     #[must_use]
     pub fn first_offset(&self) -> Offset {
         let first = self.log.extents().first().map(|extent| extent.base);

@@ -42,6 +42,12 @@ pub enum HandoverError {
         /// The number of segments.
         segments: usize,
     },
+    /// The log lacks retained records, which its owner reads from the archive.
+    #[error("the records below offset {until} are only in the archive")]
+    Released {
+        /// The offset at which the segments begin.
+        until: Offset,
+    },
     /// The operating system reported an error.
     #[error(transparent)]
     Io(#[from] FileFailure),

@@ -75,6 +75,7 @@ targets! {
     "compaction", t::compaction::run, t::compaction::seeds;
     // The state of a partition.
     "partition_checkpoint", t::partition_checkpoint::run, t::partition_checkpoint::seeds;
+    "archive_list", t::archive_list::run, t::archive_list::seeds;
     // Keys of the tables.
     "kv_key", t::kv_key::run, t::kv_key::seeds;
     // A shard's checkpoint: its rows in the tables.

@@ -1,6 +1,7 @@
 //! One file per target, with its checks and its valid inputs.
 
 pub(crate) mod access_texts;
+pub(crate) mod archive_list;
 pub(crate) mod audit_file;
 pub(crate) mod backup_manifest;
 pub(crate) mod batch_run;

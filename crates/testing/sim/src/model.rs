@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_group_state::Groups;
 use quipu_shard::sim::SimView;
-use quipu_shard::{Bundle, Command, Outcome, PartitionControl};
+use quipu_shard::{ArchiveRefused, Bundle, Command, Outcome, PartitionControl};
 use quipu_types::{EntryId, PartitionId, Term, TimestampMs};
 
 use self::partition::PartitionModel;
@@ -130,6 +130,16 @@ impl Model {
             PartitionControl::Adopt { partition, by, epoch_after, ref state } => {
                 let found = self.hosted(partition).filter(|it| it.ownership.arrived_by == Some(by));
                 found.map_or(Outcome::Misplaced, |found| found.adopt(id.term, epoch_after, state))
+            }
+            PartitionControl::Archive { partition, arrived_by, ref archive } => {
+                let Some(found) = self.hosted(partition) else {
+                    return Outcome::Archived(Err(ArchiveRefused::NotOwner));
+                };
+                Outcome::Archived(found.change_archive(arrived_by, archive))
+            }
+            PartitionControl::ImportStart { partition, by, log_start, ref archive } => {
+                let found = self.hosted(partition).filter(|it| it.ownership.is_receiving(by));
+                found.map_or(Outcome::Misplaced, |found| found.import_start(log_start, archive))
             }
             PartitionControl::TakeOver { .. } | PartitionControl::Unseal { .. } => {
                 unreachable!("simulated moves are small, and are never cancelled: {control:?}")

@@ -202,10 +202,19 @@ impl IncomingMove<'_> {
         let by = self.moving.id;
         let deadline = self.deadline();
         let bytes = piece.bytes();
-        let Piece { progress, batches } = piece;
+        let Piece { progress, skipped, batches } = piece;
+        let log_start = progress.log_start();
+
+        if let Some(archive) = skipped {
+            let command = PartitionControl::ImportStart { partition, by, log_start, archive };
+            let Outcome::Imported(_) = self.control(command).await? else {
+                return Err(MoveError::Over);
+            };
+        }
+
         let imports = batches
             .into_iter()
-            .map(|batch| self.shard.import(partition, by, progress.log_start(), batch, deadline));
+            .map(|batch| self.shard.import(partition, by, log_start, batch, deadline));
         let outcomes = futures::future::try_join_all(imports).await?;
         if !outcomes.iter().all(|outcome| matches!(outcome, Outcome::Imported(_))) {
             return Err(MoveError::Over);

@@ -106,15 +106,15 @@ impl IncomingMove<'_> {
 
     /// Whether the partition is large enough for a handover, each of the target shard's `nodes` is
     /// alive and has its files, and this node has disk space.
+    ///
+    /// Of an archived partition, each replica may have other files, and only the tail is copied.
     fn should_hand_over(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let source_nodes = self.local.image().replica_nodes(self.from);
         let consensus = &self.local.consensus;
-        let is_large = self
-            .local
-            .own_partition(self.partition)
-            .is_some_and(|handle| handle.size_bytes() >= HAND_OVER_BYTES_MIN);
+        let Some(handle) = self.local.own_partition(self.partition) else { return false };
 
-        is_large
+        handle.size_bytes() >= HAND_OVER_BYTES_MIN
+            && handle.archive().is_empty()
             && nodes.iter().all(|node| source_nodes.contains(node) && consensus.is_alive(*node))
             && consensus.disk().full().is_none()
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_node::{Node, Payload};
+use quipu_partition::archive::Section;
 use quipu_shard::HostedPartition;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId, Progress, ShardId};
@@ -30,8 +31,18 @@ const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct Piece {
     /// The partition's bounds in the source shard.
     pub(super) progress: Progress,
+    /// The source's archive, if the piece starts at its end instead of the requested offset.
+    pub(super) skipped: Option<Arc<Section>>,
     /// Whole, validated batches.
     pub(super) batches: Vec<ValidatedBatch>,
+}
+
+/// The part of a response before its batches.
+#[derive(Serialize, Deserialize)]
+struct PieceHeader {
+    progress: Progress,
+    /// An encoded [`Section`].
+    skipped: Option<Vec<u8>>,
 }
 
 /// A request for the batches of a partition from an offset on.
@@ -57,9 +68,15 @@ fn size_limit(requested: usize, rate: u64) -> usize {
 }
 
 pub(super) fn decode_response(bytes: Bytes) -> Result<Piece, String> {
-    let (progress, batches) =
-        Progress::decode_front(bytes).ok_or("the response has invalid partition bounds")?;
-    Ok(Piece { progress, batches: split_batches(batches)? })
+    let (header, batches) =
+        PieceHeader::decode_front(bytes).ok_or("the response has an invalid header")?;
+    let skipped = match header.skipped {
+        Some(bytes) => Some(Section::decode(&bytes).ok_or("the response has an invalid archive")?),
+        None => None,
+    };
+
+    let batches = split_batches(batches)?;
+    Ok(Piece { progress: header.progress, skipped: skipped.map(Arc::new), batches })
 }
 
 /// Returns the stored batches of a partition that is moving away, starting at an offset, and the
@@ -77,12 +94,20 @@ pub(super) async fn serve_piece(
     let HostedPartition { handle, ownership, .. } =
         hosted.ok_or("the shard does not host the partition")?;
 
+    // Read the section first, so that it fits the progress.
+    let archive = handle.archive();
     let progress = handle.progress();
     let from = from.max(progress.log_start());
+
+    // A copy skips what is archived when it starts, and when a release has overtaken it.
+    let skips = from <= handle.local_start() && from < archive.end();
+    let from = if skips { archive.end() } else { from };
+    let skipped = skips.then(|| archive.encode().to_vec());
+
     let until = progress.high_watermark();
     let bytes_max = size_limit(bytes_max, local.consensus.bulk_rate());
     let batches = damages.read_range(handle, from..until, bytes_max).await?;
-    let response = progress.encode_with(&batches);
+    let response = PieceHeader { progress, skipped }.encode_with(&batches);
 
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the
     // partition is sealed, its remaining pieces bypass the limit, because the partition is
@@ -129,9 +154,11 @@ mod tests {
         assert_eq!(Payload::decode(bytes.clone()), Some((partition, (shard, (from, bytes_max)))));
         assert!(PieceRequest::decode(bytes.slice(1..)).is_none());
         let progress = Progress::new(Offset::new(4), Offset::new(9));
-        let piece = decode_response(progress.encode()).expect("decode");
+        let skipped = Some(Section::default().encode().to_vec());
+        let piece = decode_response(PieceHeader { progress, skipped }.encode()).expect("decode");
+        assert_eq!(piece.skipped, Some(Arc::default()));
         assert_eq!((piece.progress, piece.batches.len()), (progress, 0));
-        let reversed = (Offset::new(9), Offset::new(4)).encode();
+        let reversed = (Offset::new(9), Offset::new(4), None::<u8>).encode();
         for wrong in [&[][..], &[1], &reversed, &[0; 20]] {
             assert!(decode_response(Bytes::copy_from_slice(wrong)).is_err(), "{wrong:?}");
         }

@@ -47,9 +47,10 @@ where
 }
 
 /// The offset after a piece that was requested at `from`. Records that the source has already
-/// deleted are skipped.
+/// deleted or archived are skipped.
 fn end_of(piece: &Piece, from: Offset) -> Offset {
-    let end = piece.batches.last().map_or(from, |batch| batch.header().end_offset());
+    let start = piece.skipped.as_ref().map_or(from, |archive| archive.end());
+    let end = piece.batches.last().map_or(start, |batch| batch.header().end_offset());
     end.max(piece.progress.log_start())
 }
 
@@ -104,7 +105,7 @@ mod tests {
             let end = Offset::new(END.get() + self.appended.get());
             let offsets = (from.get()..end.get()).take(bytes_max / PIECE_BYTES_MIN);
             let batches = offsets.map(batch).collect();
-            Ok(Piece { progress: Progress::new(Offset::ZERO, end), batches })
+            Ok(Piece { progress: Progress::new(Offset::ZERO, end), skipped: None, batches })
         }
 
         async fn import(&self, piece: Piece) -> Result<(), MoveError> {

@@ -178,7 +178,7 @@ fn any_command() -> impl Strategy<Value = Command> {
     let partition = (any::<[u8; 16]>(), any::<u32>()).prop_map(|(topic, index)| {
         PartitionId::new(TopicId::from_bytes(topic), PartitionIndex::new(index))
     });
-    (partition, 0..12_u8, any::<(i32, u64, u64)>(), (1..50_i32, any::<u8>(), 0..300_usize))
+    (partition, 0..14_u8, any::<(i32, u64, u64)>(), (1..50_i32, any::<u8>(), 0..300_usize))
         .prop_map(|(partition, kind, (epoch_base, a, b), (count, fill, padding))| match kind {
             0 => Command::Append { partition, batch: batch_of((7, 0, 3), count, fill, padding) },
             1 => Command::Control(PartitionControl::Open {
@@ -220,6 +220,17 @@ fn any_command() -> impl Strategy<Value = Command> {
                 partition,
                 to: Offset::new(a),
                 declared: vec![(QueueId::new(b), Offset::new(a)); padding % 3],
+            }),
+            11 => Command::Control(PartitionControl::Archive {
+                partition,
+                arrived_by: (a % 2 == 0).then(|| MoveId::new(b)),
+                archive: Arc::default(),
+            }),
+            12 => Command::Control(PartitionControl::ImportStart {
+                partition,
+                by: MoveId::new(a),
+                log_start: Offset::new(b),
+                archive: Arc::default(),
             }),
             _ => Command::Control(PartitionControl::Trim { partition, to: Offset::new(a) }),
         })

@@ -23,10 +23,10 @@ const ROW_BYTES: usize = PARTITION_ID_BYTES
     + 2 * OFFSET_BYTES
     + STATE_LENGTH_BYTES;
 
-/// The header's flags if the rows omit their ownership, because all have the default one.
-const WITHOUT_OWNERSHIPS: u8 = 0;
-/// The header's flags if each row starts with its ownership.
+/// The flag for rows that start with their ownership. Without it, all have the default one.
 const WITH_OWNERSHIPS: u8 = 1;
+/// The flag for rows that end with the offsets of their archive. Without it, those are 0.
+const WITH_ARCHIVES: u8 = 2;
 
 /// Every partition of a shard at one applied index, in order, and its consumer groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +47,9 @@ pub(crate) struct ManifestRow {
     pub(crate) config: PartitionConfig,
     pub(crate) log_start: Offset,
     pub(crate) high_watermark: Offset,
+    /// The sender has no segments below this offset.
+    pub(crate) released_end: Offset,
+    pub(crate) archive_end: Offset,
     /// Which move placed the partition on the shard, and whether the partition is moving.
     pub(crate) ownership: Ownership,
     /// The partition's own encoded state, which this crate does not interpret.
@@ -56,8 +59,11 @@ pub(crate) struct ManifestRow {
 impl Manifest {
     pub(crate) fn encode(&self) -> Bytes {
         let has_ownerships = self.rows.iter().any(|row| row.ownership != Ownership::default());
-        let flags = if has_ownerships { WITH_OWNERSHIPS } else { WITHOUT_OWNERSHIPS };
-        let mut bytes = header(flags);
+        let has_archives = self.rows.iter().any(|row| row.archive_end > Offset::ZERO);
+        let ownerships_flag = if has_ownerships { WITH_OWNERSHIPS } else { 0 };
+        let archives_flag = if has_archives { WITH_ARCHIVES } else { 0 };
+
+        let mut bytes = header(ownerships_flag | archives_flag);
         bytes.put_u32(length(self.rows.len()));
 
         for row in &self.rows {
@@ -73,6 +79,10 @@ impl Manifest {
             bytes.put_u64(row.high_watermark.get());
             bytes.put_u32(length(row.state.len()));
             bytes.extend_from_slice(&row.state);
+            if has_archives {
+                bytes.put_u64(row.released_end.get());
+                bytes.put_u64(row.archive_end.get());
+            }
         }
 
         bytes.extend_from_slice(&self.groups);
@@ -81,14 +91,19 @@ impl Manifest {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidRow> {
         let (flags, mut bytes) = unseal(bytes, COUNT_BYTES)?;
-        let has_ownerships = flags != WITHOUT_OWNERSHIPS;
+        let has_ownerships = flags & WITH_OWNERSHIPS != 0;
+        let has_archives = flags & WITH_ARCHIVES != 0;
         let count = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
         let mut rows: Vec<ManifestRow> = Vec::with_capacity(count.min(bytes.len() / ROW_BYTES));
 
         for _ in 0..count {
             let ownership =
                 if has_ownerships { get_ownership(&mut bytes)? } else { Ownership::default() };
-            let row = ManifestRow::decode(&mut bytes, ownership)?;
+            let mut row = ManifestRow::decode(&mut bytes, ownership)?;
+            if has_archives {
+                row.get_archive(&mut bytes)?;
+            }
+
             if rows.last().is_some_and(|last| last.partition >= row.partition) {
                 return Err(InvalidRow);
             }
@@ -105,6 +120,20 @@ impl Manifest {
 }
 
 impl ManifestRow {
+    /// The first offset that is neither trimmed nor archived.
+    pub(crate) fn unarchived_start(&self) -> Offset {
+        self.log_start.max(self.archive_end)
+    }
+
+    fn get_archive(&mut self, bytes: &mut Bytes) -> Result<(), InvalidRow> {
+        let mut get_offset = || bytes.try_get_u64().map(Offset::new).map_err(|_| InvalidRow);
+        self.released_end = get_offset()?;
+        self.archive_end = get_offset()?;
+
+        let is_ordered = (self.released_end..=self.high_watermark).contains(&self.archive_end);
+        if is_ordered { Ok(()) } else { Err(InvalidRow) }
+    }
+
     fn decode(bytes: &mut Bytes, ownership: Ownership) -> Result<Self, InvalidRow> {
         if bytes.len() < ROW_BYTES {
             return Err(InvalidRow);
@@ -129,6 +158,8 @@ impl ManifestRow {
             config,
             log_start,
             high_watermark,
+            released_end: Offset::ZERO,
+            archive_end: Offset::ZERO,
             ownership,
             state,
         })

@@ -46,6 +46,7 @@ struct Bounds {
     first: Offset,
     next: Offset,
     /// Whether the preceding data was already on this replica, or came from an earlier transfer.
+    /// Archived data does not count, because it is never compacted.
     is_continued: bool,
 }
 
@@ -88,7 +89,7 @@ impl Receiver {
                 let opened = row.opened;
                 have.insert(partition, HaveRow { partition, opened, high_watermark: next });
             }
-            bounds.push(Bounds { first, next, is_continued: next > row.log_start });
+            bounds.push(Bounds { first, next, is_continued: next > row.unarchived_start() });
         }
 
         let rows: Vec<HaveRow> = have.into_values().collect();

@@ -85,6 +85,7 @@ impl ShardStateMachine {
     ) -> Result<impl FnOnce() -> Result<(), CheckpointError> + Send + use<>, CheckpointError> {
         quipu_failpoint::hit("shard.checkpoint.before");
         self.forget_removed();
+        self.include_release_requests();
         let flushes = self.begin_flushes()?;
 
         let mut rows = WriteBatch::new();
@@ -119,6 +120,16 @@ impl ShardStateMachine {
             Some(PendingCheckpoint { state: state.clone(), partitions, garbage, covered });
         let job = Job { flushes, rows, kv: self.env.kv.clone() };
         Ok(move || job.run())
+    }
+
+    /// Makes the checkpoint include the partitions that have only been requested to release segments.
+    fn include_release_requests(&mut self) {
+        for hosted in self.hosted.values_mut() {
+            if hosted.partition.has_release_request() {
+                hosted.state = None;
+                hosted.is_row_stale = true;
+            }
+        }
     }
 
     /// Adds the rows of the consumer groups that changed since the last checkpoint.

@@ -168,6 +168,9 @@ fn next_missing(
 
 fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePartition {
     let progress = hosted.partition.progress();
+    let handle = hosted.partition.handle();
+    debug_assert_eq!(handle.progress(), progress, "every applied change was published");
+
     let row = ManifestRow {
         partition,
         opened: hosted.opened,
@@ -175,11 +178,10 @@ fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePa
         config: hosted.config,
         log_start: progress.log_start(),
         high_watermark: progress.high_watermark(),
+        released_end: handle.released_end(),
+        archive_end: handle.archive().end(),
         ownership: hosted.ownership,
         state: hosted.partition.handover().encode(),
     };
-
-    let handle = hosted.partition.handle();
-    debug_assert_eq!(handle.progress(), progress, "every applied change was published");
     SourcePartition { row, _hold: handle.hold(), handle }
 }

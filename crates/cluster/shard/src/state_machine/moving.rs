@@ -2,9 +2,11 @@
 //! `partitions-move-through-the-log`).
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_consensus::StateMachineError;
+use quipu_partition::archive::Section;
 use quipu_partition::{Partition, PartitionCheckpoint};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{EntryId, LeaderEpoch, MoveId, Offset, PartitionId, Progress};
@@ -89,6 +91,28 @@ impl ShardStateMachine {
         *hosted.partition = new_partition;
         quipu_failpoint::hit("shard.move.take-over.after");
         Ok(Outcome::Imported(progress))
+    }
+
+    /// Skips the records that the source has archived. They stay readable, so the indexes of the
+    /// incoming partition are built from all of them.
+    pub(super) fn apply_import_start(
+        &mut self,
+        partition: PartitionId,
+        by: MoveId,
+        log_start: Offset,
+        archive: &Arc<Section>,
+    ) -> Outcome {
+        let entry = self.hosted.get_mut(&partition);
+        let Some(hosted) = entry.filter(|hosted| hosted.ownership.is_receiving(by)) else {
+            return Outcome::Misplaced;
+        };
+
+        let is_accepted = hosted.partition.apply_import_start(log_start, archive);
+        if is_accepted {
+            Outcome::Imported(hosted.partition.progress())
+        } else {
+            Outcome::Misplaced
+        }
     }
 
     /// Imports a batch exactly as it was stored. A batch that is already present is ignored.

@@ -16,6 +16,7 @@ use quipu_types::{LogIndex, Offset, Progress, Term};
 use super::*;
 use crate::test_batch::{batch, batch_of, partition};
 
+mod archives;
 mod moves;
 mod queue_markers;
 mod transactions;

@@ -22,10 +22,7 @@ fn sample() -> PartitionCheckpoint {
         progress: Progress::new(Offset::new(50), Offset::new(100)),
         end: LogEnd { segment: Offset::new(80), bytes: 2048, next: Offset::new(100) },
         producers: Arc::new(producers),
-        queues: Arc::default(),
-        slots: Slots::default(),
-        transactions: Arc::default(),
-        gaps: OffsetGaps::NONE,
+        ..PartitionCheckpoint::default()
     }
 }
 
@@ -43,6 +40,31 @@ fn offset_gaps_outlive_a_trim_and_must_end_within_the_log() {
 
     state.gaps.push(1_100..1_101);
     assert_eq!(PartitionCheckpoint::decode(&state.encode()), Err(inconsistent("offset gaps")));
+}
+
+#[test]
+fn the_archive_must_fit_the_log_and_have_all_that_is_released() {
+    let cases = [
+        (50, 100, 100, None),
+        (10, 20, 0, None),
+        (51, 100, 0, Some("archive")),
+        (50, 101, 0, Some("archive")),
+        (50, 80, 81, Some("local start")),
+    ];
+    for (start, end, released_end, wrong_field) in cases {
+        let archive = Arc::new(crate::archive::tests::section(&[start, end]));
+        let released_end = Offset::new(released_end);
+        let mut state = PartitionCheckpoint { archive, released_end, ..sample() };
+
+        let decoded = PartitionCheckpoint::decode(&state.encode());
+        match wrong_field {
+            Some(field) => assert_eq!(decoded, Err(inconsistent(field))),
+            None => assert_eq!(decoded.as_ref(), Ok(&state)),
+        }
+
+        state.forget_archive();
+        assert_eq!(state, sample());
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quipu_partition::archive::{Entry, Section};
 use quipu_partition::{Partition, PartitionCheckpoint, PartitionEnv, Slot, SlotCheck};
 use quipu_types::{LeaderEpoch, Offset, limits};
 
@@ -89,5 +90,11 @@ pub(crate) fn seeds() -> Vec<Seed> {
     let applied = partition.apply_append_if(LeaderEpoch::new(1), check, &samples::batch(1, b"x"));
     assert!(applied.expect("the disk has no faults").is_ok());
     seeds.push(("ok-slots", partition.handover().encode().to_vec()));
+
+    let entry = Entry { end: partition.progress().high_watermark(), ..Entry::default() };
+    let mut section = Section::default();
+    section.append(entry, Offset::ZERO).expect("the entry starts at 0");
+    partition.apply_archive(None, &section).expect("the section fits");
+    seeds.push(("ok-archive", partition.handover().encode().to_vec()));
     seeds
 }

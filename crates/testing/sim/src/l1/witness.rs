@@ -229,6 +229,10 @@ impl StateMachine for Witness {
         }
     }
 
+    fn has_local_changes(&self) -> bool {
+        self.machine.has_local_changes()
+    }
+
     fn begin_checkpoint(
         &mut self,
         state: AppliedState,

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_delivery::{Command, Queues};
+use quipu_partition::archive::{ArchiveRefused, Section};
 use quipu_partition::{AppendRefused, Appended, Floor, PartitionHandle, SlotCheck};
 use quipu_shard::{Outcome, Ownership, Stage};
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
-use quipu_types::{LeaderEpoch, LogIndex, Offset, OffsetGaps, Progress, QueueId, Term};
+use quipu_types::{LeaderEpoch, LogIndex, MoveId, Offset, OffsetGaps, Progress, QueueId, Term};
 
 use super::producers::{KnownBatch, NextSequence, Producers};
 use crate::stop::{Step, Stop, check};
@@ -30,6 +31,7 @@ pub(super) struct PartitionModel {
     producers: Producers,
     queues: Queues,
     slots: BTreeMap<u32, u64>,
+    archive: Section,
     pub(super) ownership: Ownership,
 }
 
@@ -44,6 +46,7 @@ impl PartitionModel {
             producers: Producers::default(),
             queues: Queues::default(),
             slots: BTreeMap::new(),
+            archive: Section::default(),
             ownership: Ownership::default(),
         }
     }
@@ -140,6 +143,30 @@ impl PartitionModel {
         Outcome::Imported(self.progress())
     }
 
+    pub(super) fn change_archive(
+        &mut self,
+        arrived_by: Option<MoveId>,
+        proposed: &Section,
+    ) -> Result<u64, ArchiveRefused> {
+        let is_sealed = matches!(self.ownership.stage, Stage::Sealed(_));
+        if is_sealed || self.ownership.arrived_by != arrived_by {
+            return Err(ArchiveRefused::NotOwner);
+        }
+
+        self.archive = self.archive.for_copy(arrived_by).successor(proposed, self.progress())?;
+        Ok(self.archive.version())
+    }
+
+    pub(super) fn import_start(&mut self, log_start: Offset, archive: &Section) -> Outcome {
+        if archive.end().get() > self.high_watermark {
+            self.archive = archive.clone();
+            self.batches.clear();
+            self.high_watermark = archive.end().get();
+            self.trim(log_start);
+        }
+        Outcome::Imported(self.progress())
+    }
+
     /// The state that a seal returns. Layout: `docs/formats/partition-checkpoint.md`.
     pub(super) fn state(&self) -> Bytes {
         let (end, has_queues) = (self.high_watermark, self.queues != Queues::default());
@@ -160,6 +187,12 @@ impl PartitionModel {
                 bytes.put_u32(*slot);
                 bytes.put_u64(*end);
             }
+        }
+        if self.archive != Section::default() {
+            let archive = self.archive.encode();
+            bytes.put_u8(5);
+            bytes.put_uint(archive.len() as u64, 4);
+            bytes.extend(archive);
         }
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.into()
@@ -183,6 +216,8 @@ impl PartitionModel {
             let mut section = fields.copy_to_bytes(length as usize);
             if kind == 1 {
                 self.queues = Queues::decode(&section, log).expect("a model returned this state");
+            } else if kind == 5 {
+                self.archive = Section::decode(&section).expect("a model returned this state");
             } else {
                 let slots = (0..length / 12).map(|_| (section.get_u32(), section.get_u64()));
                 self.slots = slots.collect();
@@ -250,8 +285,13 @@ impl PartitionModel {
         check(**handle.queues().borrow() == self.queues, || {
             format!("the queues of partition {id} differ from the model")
         })?;
-        let mut expected = self.batches.iter();
-        let mut next = found.log_start();
+        check(*handle.archive() == self.archive, || {
+            format!("the archive of partition {id} differs from the model")
+        })?;
+
+        let local_start = handle.local_start();
+        let mut expected = self.batches.iter().filter(|(_, end, _)| *end > local_start.get());
+        let mut next = local_start;
         while next < found.high_watermark() {
             let read = handle
                 .read(next, READ_BYTES)

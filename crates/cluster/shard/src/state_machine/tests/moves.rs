@@ -32,7 +32,7 @@ pub(super) fn random(rng: &mut Rng, index: u32) -> Command {
     }
 }
 
-fn receive(index: u32, by: MoveId, is_restart: bool) -> Command {
+pub(super) fn receive(index: u32, by: MoveId, is_restart: bool) -> Command {
     let partition = partition(index);
     Command::Control(PartitionControl::Receive { partition, by, is_restart, config: small() })
 }
@@ -57,7 +57,7 @@ fn unseal(index: u32, by: MoveId) -> Command {
     Command::Control(PartitionControl::Unseal { partition: partition(index), by })
 }
 
-fn adopt(index: u32, by: MoveId, epoch: i32, state: Bytes) -> Command {
+pub(super) fn adopt(index: u32, by: MoveId, epoch: i32, state: Bytes) -> Command {
     let epoch_after = LeaderEpoch::new(epoch);
     let partition = partition(index);
     Command::Control(PartitionControl::Adopt { partition, by, epoch_after, state })
@@ -70,7 +70,7 @@ fn at(base: u64, batch: &ValidatedBatch) -> ValidatedBatch {
     ValidatedBatch::parse(bytes.freeze()).unwrap()
 }
 
-const BY: MoveId = MoveId::new(5);
+pub(super) const BY: MoveId = MoveId::new(5);
 
 /// The batches of a partition that a replica stores, starting at an offset.
 fn stored(replica: &mut Replica, index: u32, from: Offset) -> Vec<ValidatedBatch> {
@@ -85,7 +85,7 @@ fn stored(replica: &mut Replica, index: u32, from: Offset) -> Vec<ValidatedBatch
 }
 
 /// Copies the available batches, as the leader of the target shard does.
-fn bring(from: &mut Replica, to: &mut Replica, index: u32) {
+pub(super) fn bring(from: &mut Replica, to: &mut Replica, index: u32) {
     let row = to.machine().env.table.row(partition(index)).unwrap();
     let log_start = from.machine().env.table.row(partition(index)).unwrap().handle.progress();
     let log_start = log_start.log_start();
@@ -100,7 +100,7 @@ fn idempotent(sequence: i32) -> Command {
     Command::Append { partition: partition(0), batch: batch_of((7, 0, sequence), 1, 5, 0) }
 }
 
-fn sealed(replica: &mut Replica, term: u64) -> (LeaderEpoch, Bytes) {
+pub(super) fn sealed(replica: &mut Replica, term: u64) -> (LeaderEpoch, Bytes) {
     let outcomes = replica.apply_in(term, vec![seal(0, BY)]);
     let Outcome::Sealed { epoch, state } = outcomes[0].clone() else { panic!("{outcomes:?}") };
     (epoch, state)
