@@ -8,8 +8,9 @@ use tokio::sync::Notify;
 
 /// Entries up to this size are accepted as long as [`SHUTDOWN_RESERVE_BYTES`] are free. A new
 /// leader must commit such a small entry before it serves requests, and the deletes and trims that
-/// free space are small entries too.
-const SMALL_BYTES: usize = 4 << 10;
+/// free space are small entries too. So is a bundle that records several uploads to the archive,
+/// each with up to 4 KiB.
+const SMALL_BYTES: usize = 32 << 10;
 /// Space reserved for a clean shutdown of the node.
 const SHUTDOWN_RESERVE_BYTES: u64 = 1 << 20;
 /// The disk is critical when less than `required / CRITICAL_DIVISOR` bytes are free. Entries from

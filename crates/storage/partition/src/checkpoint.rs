@@ -280,7 +280,7 @@ impl PartitionCheckpoint {
         self.progress.log_start().max(self.released_end)
     }
 
-    /// Removes every reference to the archive, for a copy of the partition that has all its batches.
+    /// Removes every reference to the archive, for a copy that gets all the partition's batches.
     pub fn forget_archive(&mut self) {
         self.archive = Arc::default();
         self.released_end = Offset::ZERO;

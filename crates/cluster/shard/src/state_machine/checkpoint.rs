@@ -122,7 +122,7 @@ impl ShardStateMachine {
         Ok(move || job.run())
     }
 
-    /// Makes the checkpoint include the partitions that have only been requested to release segments.
+    /// Includes the partitions that are to release segments, even if no entry has changed them.
     fn include_release_requests(&mut self) {
         for hosted in self.hosted.values_mut() {
             if hosted.partition.has_release_request() {

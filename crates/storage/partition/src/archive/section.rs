@@ -2,7 +2,7 @@
 //!
 //! A leader changes its own copy of the section, writes the new objects under the copy's version,
 //! and proposes the copy. Apply accepts it only if that version is still the current one, and then
-//! raises the version. So an object of an earlier version that is not named can never be named again.
+//! raises the version. So an unnamed object of an earlier version can never be named again.
 
 use bytes::{Buf, BufMut, Bytes};
 use quipu_types::{MoveId, Offset, Progress, TimestampMs};
@@ -67,8 +67,8 @@ pub enum SectionError {
     Full,
     /// The partition can have no more objects.
     #[error(
-        "the partition has reached the limit of {} archived objects: lower the topic's retention, or \
-         delete its oldest records",
+        "the partition has reached the limit of {} archived objects: lower the topic's retention, \
+         or delete its oldest records",
         Catalog::ENTRIES_MAX
     )]
     CatalogFull,
@@ -212,8 +212,8 @@ impl Section {
         self.erasure = progress;
     }
 
-    /// Moves all entries that are not trimmed into a new catalog, if there are any. `catalog` is the
-    /// one that the section names, and is ignored if it names none.
+    /// Moves all entries that are not trimmed into a new catalog, if there are any. `catalog` is
+    /// the one that the section names, and is ignored if it names none.
     ///
     /// # Errors
     /// [`SectionError::WrongCatalog`] or [`SectionError::CatalogFull`].

@@ -26,8 +26,8 @@ impl Partition {
         Ok(self.archive.version())
     }
 
-    /// Makes an incoming partition continue at the end of its source's archive, unless it has reached
-    /// that offset. Returns false, without effect, if the section does not fit.
+    /// Makes an incoming partition continue at the end of its source's archive, unless it has
+    /// reached that offset. Returns false, without effect, if the section does not fit.
     pub fn apply_import_start(&mut self, log_start: Offset, archive: &Arc<Section>) -> bool {
         let end = archive.end();
         if end <= self.progress.high_watermark() {
