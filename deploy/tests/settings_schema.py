@@ -1,7 +1,7 @@
 """The schema of the chart's `config`, from the table of settings. A hook checks the values with the binary."""
 
 #: What the chart sets itself, by key or section.
-OWN = ("node.id", "node.data-dir", "node.rack", "node.rack-file", "cluster.form-permit", "cluster.form-permit-command", "cluster.bootstrap", "cluster.join", "cluster.rejoin", "tls.certificate", "tls.key", "tls.ca", "tls.peer-names", "http.node-addresses", "listeners.")
+OWN = ("archive.url", "node.id", "node.data-dir", "node.rack", "node.rack-file", "cluster.form-permit", "cluster.form-permit-command", "cluster.bootstrap", "cluster.join", "cluster.rejoin", "tls.certificate", "tls.key", "tls.ca", "tls.peer-names", "http.node-addresses", "listeners.")
 
 
 def made(reference: dict[str, tuple[str, str]]) -> dict:

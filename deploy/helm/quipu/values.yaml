@@ -284,6 +284,16 @@ sinks: {}
 # -- Outbox relays by name: `{postgres, topics, timeout}`.
 outbox: {}
 
+archive:
+  # -- Where topics with `archive=on` keep their events: `s3://BUCKET/PREFIX`, or `/archive` with `volumeClaim`.
+  url: ""
+  # -- Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, and `AWS_REGION` or `AWS_ENDPOINT_URL`. For an IAM role, use `serviceAccount.annotations` instead.
+  s3Secret: ""
+  # -- ConfigMap whose `ca.crt` has the CA of the S3 server, if that is not a public one. The nodes trust it like a public CA.
+  caConfigMap: ""
+  # -- Existing `ReadWriteMany` volume claim that every node mounts at `/archive`.
+  volumeClaim: ""
+
 backup:
   # -- Where a CronJob stores backups: `s3://BUCKET/PREFIX`, or `/backup` with `volumeClaim`. Empty creates no CronJob.
   url: ""

@@ -87,6 +87,17 @@
 {{- if and (or $issuer $client .Values.http.oidcSecret) (not (and $issuer $client (dig "http" "url" "" .Values.config))) -}}
 {{- fail "the login with a provider needs config.console.oidc-issuer, config.console.oidc-client-id and config.http.url: set all three" -}}
 {{- end -}}
+{{- $archive := default dict .Values.archive -}}
+{{- $archiveUrl := default "" $archive.url -}}
+{{- if eq (eq $archiveUrl "/archive") (empty $archive.volumeClaim) -}}
+{{- fail "archive.url: use s3://BUCKET/PREFIX without archive.volumeClaim, or /archive with it" -}}
+{{- end -}}
+{{- if and (or $archive.s3Secret $archive.caConfigMap) (not (hasPrefix "s3://" $archiveUrl)) -}}
+{{- fail "archive.s3Secret and archive.caConfigMap have no effect without a bucket: set archive.url to s3://BUCKET/PREFIX" -}}
+{{- end -}}
+{{- if and (dig "audit" "archive" false .Values.config | toString | eq "true") (not $archiveUrl) -}}
+{{- fail "config.audit.archive needs an archive: set archive.url" -}}
+{{- end -}}
 {{- $ports := include "quipu.ports" . | fromYaml | values -}}
 {{- if ne (len (uniq $ports)) (len $ports) -}}
 {{- fail "listeners: client, peer, metrics, http, the Kafka listeners and the schema registry need a port each" -}}

@@ -4,6 +4,7 @@
 {{- $it := last . -}}
 {{- $name := include "quipu.fullname" $root -}}
 {{- $backup := default dict $root.Values.backup -}}
+{{- $archive := default dict $root.Values.archive -}}
 
 {{- /* YAML has line breaks that `nindent` does not indent, so the text after one would become fields of the Deployment. */ -}}
 {{- if toJson $it | replace `\\` "" | regexMatch `\\u202[89]|[\x7f-\x9f]` -}}
@@ -35,7 +36,7 @@
 {{- $volumes = append $volumes .name -}}
 {{- if hasKey . "hostPath" }}{{ fail (printf "%s.volumes: a hostPath can expose the Secrets of other pods: use a volume claim" $it.id) }}{{ end -}}
 {{- with (.persistentVolumeClaim).claimName -}}
-{{- if or (regexMatch (printf "^(data|journal)-%s-[0-9]+$" $name) .) (eq . (default "" $backup.volumeClaim)) -}}
+{{- if or (regexMatch (printf "^(data|journal)-%s-[0-9]+$" $name) .) (has . (list $backup.volumeClaim $archive.volumeClaim)) -}}
 {{- fail (printf "%s: the claim %s belongs to the release: give the component its own" $it.id .) -}}
 {{- end -}}
 {{- end -}}
@@ -44,7 +45,7 @@
 {{- if not (has .name $volumes) }}{{ fail (printf "%s.volumeMounts: %s is not one of its volumes" $it.id .name) }}{{ end -}}
 {{- end -}}
 
-{{- $reserved := list (include "quipu.adminSecret" $root) (include "quipu.nodeSecret" $root) (print $name "-ca") $root.Values.http.oidcSecret $backup.keySecret $backup.s3Secret -}}
+{{- $reserved := list (include "quipu.adminSecret" $root) (include "quipu.nodeSecret" $root) (print $name "-ca") $root.Values.http.oidcSecret $backup.keySecret $backup.s3Secret $archive.s3Secret -}}
 {{- range include "quipu.secretsOf" $it | fromJsonArray -}}
 {{- if or (has . $reserved) (hasPrefix "sh.helm.release." .) -}}
 {{- fail (printf "%s: the Secret %s belongs to the release: give the component its own" $it.id .) -}}

@@ -2,6 +2,7 @@
 {{- define "quipu.pod" -}}
 {{- $files := include "quipu.podFiles" . | fromJson -}}
 {{- $hasInit := or .Values.formOnce (include "quipu.rackLabel" .) -}}
+{{- $archive := default dict .Values.archive -}}
 metadata:
   labels:
     {{- include "quipu.selector" . | nindent 4 }}
@@ -93,9 +94,18 @@ spec:
             fieldRef:
               fieldPath: metadata.labels['{{ .Values.rack.podLabel }}']
         {{- end }}
+        {{- if $archive.caConfigMap }}
+        # The public CAs stay, because issuers of JWTs need them.
+        - name: SSL_CERT_DIR
+          value: /etc/quipu-archive-ca:/etc/ssl/certs
+        {{- end }}
         {{- with .Values.extraEnv }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+      {{- with $archive.s3Secret }}
+      envFrom:
+        - secretRef: {name: {{ quote . }}}
+      {{- end }}
       ports:
         {{- range $name, $port := include "quipu.ports" . | fromYaml }}
         - name: {{ $name }}
@@ -158,6 +168,13 @@ spec:
         {{- if .Values.http.oidcSecret }}
         {{- include "quipu.secretMount" "oidc" | nindent 8 }}
         {{- end }}
+        {{- if $archive.volumeClaim }}
+        - name: archive
+          mountPath: /archive
+        {{- end }}
+        {{- if $archive.caConfigMap }}
+        {{- include "quipu.secretMount" "archive-ca" | nindent 8 }}
+        {{- end }}
         {{- with .Values.extraVolumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -187,6 +204,14 @@ spec:
     {{- end }}
     {{- with .Values.http.oidcSecret }}
     {{- include "quipu.secretVolume" (list "oidc" .) | nindent 4 }}
+    {{- end }}
+    {{- with $archive.volumeClaim }}
+    - name: archive
+      persistentVolumeClaim: {claimName: {{ quote . }}}
+    {{- end }}
+    {{- with $archive.caConfigMap }}
+    - name: archive-ca
+      configMap: {name: {{ quote . }}}
     {{- end }}
     {{- with .Values.extraVolumes }}
     {{- toYaml . | nindent 4 }}

@@ -52,6 +52,9 @@ tls.peer-names: {{ printf "%s/node" (include "quipu.trustDomain" .) | quote }}
 {{- if not (dig "cluster" "name" "" .Values.config) }}
 console.name: {{ printf "%s/%s" .Release.Namespace .Release.Name | quote }}
 {{- end }}
+{{- with (.Values.archive).url }}
+archive.url: {{ replace "$" "$$" . | quote }}
+{{- end }}
 {{- if .Values.http.oidcSecret }}
 console.oidc-client-secret: file:/etc/quipu-oidc/client-secret
 {{- end }}

@@ -139,6 +139,10 @@ kafka:
     containerPort: 19094
     annotations:
       external-dns.alpha.kubernetes.io/hostname: kafka-{ordinal}.example.org
+archive:
+  url: s3://acme-archive/quipu
+  s3Secret: quipu-archive
+  caConfigMap: internal-ca
 backup:
   url: s3://acme/quipu
   exclude: ["logs.*"]

@@ -23,3 +23,6 @@ tls:
   source: secret
   nodeSecret: log-nodes
   adminSecret: log-operator
+archive:
+  url: /archive
+  volumeClaim: shared

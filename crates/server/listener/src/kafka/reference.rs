@@ -113,8 +113,9 @@ fn topic_settings() -> String {
     format!(
         "## Topic settings\n\nCreateTopics, DescribeConfigs, AlterConfigs and \
          IncrementalAlterConfigs use Kafka's names and units. If Kafka accepts a value outside the \
-         bounds, the nearest bound applies. For the two retention settings, -1 and a value above \
-         the maximum mean unlimited. `max.compaction.lag.ms` is raised to `min.compaction.lag.ms` \
+         bounds, the nearest bound applies. For the four retention settings, -1 and a value above \
+         the maximum mean unlimited. For `local.retention.*`, -2 means the default below. \
+         `max.compaction.lag.ms` is raised to `min.compaction.lag.ms` \
          unless it is set. An invalid value or an unknown name is rejected with error 40.\n\n\
          | Kafka | Quipu | Default | Bounds |\n|---|---|---|---|\n{rows}\n\
          AlterConfigs resets the settings that the request omits. Settings without a \
