@@ -34,6 +34,7 @@ mod index_file;
 mod inspect;
 mod log;
 mod metrics;
+pub mod object;
 mod open_files;
 mod prefix;
 mod reader;

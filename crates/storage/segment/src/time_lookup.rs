@@ -1,5 +1,7 @@
 //! Finds the first record that is not older than a timestamp.
 
+use std::ops::Range;
+
 use quipu_disk::DiskFile;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, TimestampMs};
@@ -17,10 +19,10 @@ type Hit = Option<(Offset, TimestampMs)>;
 
 /// The search criteria.
 #[derive(Clone, Copy)]
-struct Query {
-    timestamp_min: TimestampMs,
-    from: Offset,
-    until: Offset,
+pub(crate) struct Query {
+    pub(crate) timestamp_min: TimestampMs,
+    pub(crate) from: Offset,
+    pub(crate) until: Offset,
 }
 
 /// Searches a sealed segment.
@@ -79,7 +81,7 @@ pub(crate) fn in_active(
         let batch = ValidatedBatch::parse(bytes).map_err(|error| {
             Corruption::at_offset(active.file.path(), base, Defect::Header(error))
         })?;
-        let hit = in_batch(batch, query);
+        let hit = in_batch(&batch, query);
         if hit.is_some() {
             return Ok(hit);
         }
@@ -108,7 +110,7 @@ fn in_file(
     while position < window.end() && offset < query.until {
         let found = scan::find(window, position, offset)?;
         if found.header.max_timestamp >= query.timestamp_min && found.next > query.from {
-            let hit = in_batch(scan::read_validated(window, &found, epochs)?, query);
+            let hit = in_batch(&scan::read_validated(window, &found, epochs)?, query);
             if hit.is_some() {
                 return Ok(hit);
             }
@@ -119,31 +121,47 @@ fn in_file(
     Ok(None)
 }
 
-/// The first matching record of a batch. A batch whose records cannot be decoded counts as one
-/// record.
-fn in_batch(batch: ValidatedBatch, query: Query) -> Hit {
-    let header = *batch.header();
-    let end = header.end_offset();
-    if header.max_timestamp < query.timestamp_min
-        || end <= query.from
-        || header.base_offset >= query.until
-    {
+/// The first matching record of a batch.
+pub(crate) fn in_batch(batch: &ValidatedBatch, query: Query) -> Hit {
+    if batch.header().max_timestamp < query.timestamp_min {
         return None;
     }
+    let times = record_times(batch, &(query.from..query.until));
+    times.into_iter().find(|(_, time)| *time >= query.timestamp_min)
+}
 
-    // The time of a marker is the leader's, and says nothing about the records around it.
-    if header.is_control() {
-        return None;
-    }
-
-    let Some(section) = plain(&batch) else {
-        return Some((header.base_offset.max(query.from), header.max_timestamp));
-    };
-    // A record that cannot be decoded has no timestamp, so it cannot match.
-    for (offset, record) in batch.records_of(section).flatten() {
-        if offset >= query.from && record.timestamp >= query.timestamp_min {
-            return Some((offset, record.timestamp));
+/// The largest timestamp that [`in_batch`] can find in these batches and offsets.
+pub(crate) fn max_timestamp(
+    batches: &[ValidatedBatch],
+    offsets: &Range<Offset>,
+) -> Option<TimestampMs> {
+    // Timestamps usually rise, so only the last batch needs to be decoded.
+    let mut max = None;
+    for batch in batches.iter().rev() {
+        let bound = batch.header().max_timestamp;
+        if Some(bound) > max {
+            let times = record_times(batch, offsets).into_iter().map(|(_, time)| time.min(bound));
+            max = max.max(times.max());
         }
     }
-    None
+    max
+}
+
+/// The offset and timestamp of each record from `offsets.start` on, if the batch overlaps
+/// `offsets`. A batch whose records cannot be decoded counts as one record.
+fn record_times(batch: &ValidatedBatch, offsets: &Range<Offset>) -> Vec<(Offset, TimestampMs)> {
+    let header = batch.header();
+    let is_outside = header.end_offset() <= offsets.start || header.base_offset >= offsets.end;
+    // The time of a marker is the leader's, and says nothing about the records around it.
+    if is_outside || header.is_control() {
+        return Vec::new();
+    }
+
+    let Some(section) = plain(batch) else {
+        return vec![(header.base_offset.max(offsets.start), header.max_timestamp)];
+    };
+    // A record that cannot be decoded has no timestamp.
+    let records = batch.records_of(section).flatten();
+    let times = records.map(|(offset, record)| (offset, record.timestamp));
+    times.filter(|(offset, _)| *offset >= offsets.start).collect()
 }
