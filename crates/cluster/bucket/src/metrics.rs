@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use metrics::{Unit, counter, describe_counter, describe_histogram, histogram};
+use metrics::{
+    Unit, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
 
 use crate::error::BucketError;
 
+const CACHE_BYTES: &str = "quipu_archive_cache_bytes";
+const CACHE_MISSES: &str = "quipu_archive_cache_misses_total";
 const REQUESTS: &str = "quipu_archive_requests_total";
 const REQUEST_SECONDS: &str = "quipu_archive_request_seconds";
 
@@ -22,6 +26,23 @@ pub fn describe() {
         Unit::Seconds,
         "Duration of the requests to the archive's bucket, by `kind`."
     );
+    describe_gauge!(CACHE_BYTES, Unit::Bytes, "Archived data in the node's memory cache.");
+    describe_counter!(
+        CACHE_MISSES,
+        Unit::Count,
+        "Reads of archived data that had to start a load."
+    );
+
+    counter!(CACHE_MISSES).increment(0);
+    set_cache_bytes(0);
+}
+
+pub(crate) fn count_miss() {
+    counter!(CACHE_MISSES).increment(1);
+}
+
+pub(crate) fn set_cache_bytes(bytes: u64) {
+    gauge!(CACHE_BYTES).set(bytes as f64);
 }
 
 pub(crate) fn record_request(kind: &'static str, took: Duration, error: Option<&BucketError>) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_partition::ReadError;
+use quipu_partition::{ArchiveError, ReadError};
 use quipu_types::{Offset, OperationError, Retry};
 
 use crate::error::{RETRY_LATER, RouteError};
@@ -39,6 +39,9 @@ pub enum FetchError {
         /// Whether the data is being repaired from a peer's copy.
         is_repairing: bool,
     },
+    /// Archived records cannot be read.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
     /// The disk failed.
     #[error("reading failed: {cause}")]
     #[op(Internal, retry = RETRY_LATER)]
@@ -61,6 +64,8 @@ impl FetchError {
             ReadError::Closed => Self::Route(RouteError::NotReady),
             ReadError::Corrupt(_) => Self::Corrupt { cause, asked, is_repairing: false },
             ReadError::Io(_) => Self::Io { cause },
+            ReadError::Cold(miss) => Self::Archive(miss.into()),
+            ReadError::Archive(error) => Self::Archive(error.clone()),
         }
     }
 }

@@ -36,5 +36,6 @@ pub use fetch_error::FetchError;
 pub use first_record::first_record;
 pub use metrics::describe as describe_metrics;
 pub use node::{Node, NodeEnv, ShardDuty};
+pub use quipu_bucket::{Load, Loader, Reader as ColdReader};
 pub use quipu_consensus::encoding::Payload;
 pub use route::{Known, Route};

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_bucket::{Bucket, BucketClient};
+use quipu_bucket::{Bucket, BucketClient, Load, Loader, Reader};
 use quipu_consensus::Consensus;
 use quipu_metadata::{Image, Metadata};
+use quipu_partition::ReadError;
+use quipu_partition::archive::Miss;
 use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_shard::{Shard, Shards};
 use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs};
@@ -58,6 +60,8 @@ pub struct Node {
     pub metrics: NodeMetrics,
     /// The archive's bucket, if the node has `archive.url`.
     pub bucket: Option<BucketClient>,
+    /// The cache of archived data.
+    pub loader: Loader,
     pub(crate) trusted_time: TrustedTime,
     pub(crate) freshness: Freshness,
     pub(crate) unpaced_freshness: Freshness,
@@ -82,6 +86,14 @@ impl Node {
     pub fn new(env: NodeEnv) -> Arc<Self> {
         let NodeEnv { id, consensus, metadata, shards, clock, noted_time, tasks, .. } = env;
         let bucket = env.bucket.map(|bucket| BucketClient::new(bucket, clock.clone()));
+        let archive_id = {
+            let metadata = metadata.clone();
+            move || metadata.image().archive.as_ref().map(|archive| archive.id)
+        };
+        let cache_bytes = env.archive_cache_bytes as u64;
+        let tasks = tasks.child("broker");
+        let loader = Loader::new(bucket.clone(), archive_id, cache_bytes, clock.clone(), &tasks);
+
         let node = Arc::new(Self {
             id,
             consensus,
@@ -89,9 +101,10 @@ impl Node {
             shards,
             trusted_time: TrustedTime::new(&clock, noted_time),
             clock,
-            tasks: tasks.child("broker"),
+            tasks,
             metrics: NodeMetrics::default(),
             bucket,
+            loader,
             freshness: Freshness::default(),
             unpaced_freshness: Freshness::unpaced(),
             confirmation_delay: Mutex::default(),
@@ -159,6 +172,21 @@ impl Node {
             async move { response?.await }
         };
         self.consensus.on_call(kind, Arc::new(handler));
+    }
+
+    /// Reads a partition, and loads what it needs from the archive; see [`Loader::read`].
+    pub async fn read<T: Send + 'static>(
+        &self,
+        reader: &Reader,
+        deadline: Option<Deadline>,
+        read: impl FnMut() -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.loader.read(reader, deadline, read).await
+    }
+
+    /// Starts or joins a load, for a reader that may not wait; see [`Loader::load`].
+    pub fn load(&self, miss: Miss, reader: &Reader) -> Load {
+        self.loader.load(miss, reader)
     }
 
     /// The metadata as this node knows it.

@@ -3,8 +3,13 @@
 use std::time::Duration;
 
 use quipu_segment::{Corruption, FileFailure, WriteError};
-use quipu_types::{Offset, OperationError, ProducerEpoch, Sequence};
+use quipu_types::{Offset, OperationError, ProducerEpoch, Progress, Sequence};
 use serde::{Deserialize, Serialize};
+
+use crate::archive::Miss;
+
+/// Backoff before a client repeats a read of the archive.
+const RETRY_ARCHIVE: Duration = Duration::from_millis(500);
 
 /// Why a batch was not appended. The result is the same on every replica.
 #[derive(
@@ -87,4 +92,43 @@ pub enum ReadError {
     /// The partition was closed or replaced after the handle was obtained.
     #[error("partition was closed")]
     Closed,
+    /// The read needs a piece of the archive that is not in memory. Load it, and read again.
+    #[error("{0}")]
+    Cold(Miss),
+    /// That piece cannot be loaded. The replica's own files are not at fault.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+}
+
+impl ReadError {
+    pub(crate) fn out_of_range(from: Offset, progress: Progress) -> Self {
+        Self::OffsetOutOfRange {
+            from,
+            log_start: progress.log_start(),
+            high_watermark: progress.high_watermark(),
+        }
+    }
+}
+
+/// Why archived records cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[op(no_effect)]
+pub enum ArchiveError {
+    /// The bucket has failed, or has not responded yet.
+    #[error("the archive is unavailable: {cause}")]
+    #[op(ArchiveUnavailable, retry = RETRY_ARCHIVE)]
+    Unavailable { cause: String },
+    /// An object that the partition names is missing, or differs from what was uploaded.
+    #[error(
+        "the archived object {url} is missing or damaged: {cause}; check this node's archive.url, \
+         and then restore the object or the topic from a backup"
+    )]
+    #[op(DataCorrupt)]
+    Damaged { url: String, cause: String },
+}
+
+impl From<&Miss> for ArchiveError {
+    fn from(miss: &Miss) -> Self {
+        Self::Unavailable { cause: format!("{miss}; retry the request") }
+    }
 }

@@ -32,7 +32,7 @@ mod transactions;
 
 pub use aborted::{AbortedBatches, InvalidPage};
 pub use checkpoint::{InvalidCheckpoint, PartitionCheckpoint};
-pub use error::{AppendRefused, ReadError, StorageError};
+pub use error::{AppendRefused, ArchiveError, ReadError, StorageError};
 pub use floor::{Floor, Held, HeldByStream, Wait};
 pub use metrics::describe;
 pub use partition::{Appended, Partition, PartitionEnv};

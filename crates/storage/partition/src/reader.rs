@@ -1,6 +1,7 @@
 //! The read side of a partition.
 
 mod committed;
+mod tiers;
 
 use std::sync::Arc;
 
@@ -15,12 +16,13 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
-use crate::archive::{Section, SharedArchive};
+use crate::archive::{ColdLog, Section, SharedArchive};
 use crate::error::ReadError;
 use crate::floor::{Floor, Held, HeldByStream, Wait};
 use crate::retention::{self, Cut, Limits, SealRule};
 pub(crate) use committed::SharedTransactions;
 use committed::StableView;
+use tiers::Limit;
 
 /// Reads a partition. Clones are cheap and never wait for apply; calls block on the disk.
 #[derive(Clone, Debug)]
@@ -30,6 +32,7 @@ pub struct PartitionHandle {
     queues: watch::Receiver<Arc<Queues>>,
     pub(crate) transactions: Arc<SharedTransactions>,
     pub(crate) archive: Arc<SharedArchive>,
+    cold: Arc<ColdLog>,
     log: SegmentReader,
     gaps: Arc<RwLock<OffsetGaps>>,
     held: watch::Sender<Option<Held>>,
@@ -48,12 +51,15 @@ impl PartitionHandle {
     ) -> Self {
         let held = watch::Sender::new(None);
         let held_by_stream = watch::Sender::new(None);
+        let archive = Arc::new(archive);
+        let cold = ColdLog::new(id, Arc::clone(&archive), published.clone());
         Self {
             id,
             published,
             queues,
             transactions: Arc::new(transactions),
-            archive: Arc::new(archive),
+            archive,
+            cold,
             log,
             gaps: Arc::new(RwLock::new(gaps)),
             held,
@@ -137,17 +143,15 @@ impl PartitionHandle {
     ///
     /// Returns at least one batch, even if it exceeds `bytes_max`, and none if `from` is the high
     /// watermark. The first batch may begin before `from`, or even before the log start; readers
-    /// skip those records.
+    /// skip those records. A read of the archive ends at the first block that is not in memory.
     ///
     /// # Errors
     /// [`ReadError::OffsetOutOfRange`] below the log start and above the high watermark.
+    /// [`ReadError::Cold`] if a piece of the archive must be loaded first.
     pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
         check_range(from, progress)?;
-        let batches = self
-            .log
-            .read(from, progress.high_watermark(), bytes_max)
-            .map_err(|error| self.map_read_error(error, from))?;
+        let batches = self.read_stored(from, progress.high_watermark(), Limit::Soft(bytes_max))?;
         debug_assert!(is_published(&batches, progress));
         Ok(batches)
     }
@@ -160,10 +164,7 @@ impl PartitionHandle {
     pub fn read_within(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
         check_range(from, progress)?;
-        let batches = self
-            .log
-            .read_within(from, progress.high_watermark(), bytes_max)
-            .map_err(|error| self.map_read_error(error, from))?;
+        let batches = self.read_stored(from, progress.high_watermark(), Limit::Hard(bytes_max))?;
         debug_assert!(is_published(&batches, progress));
         Ok(batches)
     }
@@ -197,54 +198,6 @@ impl PartitionHandle {
             return Ok(None);
         }
         Ok(Some(batches))
-    }
-
-    /// The checksum of the batch that contains the offset before `from`, by which a reader
-    /// recognises the log that it has read so far. `None` if that batch is trimmed, compacted or
-    /// unreadable.
-    #[must_use]
-    pub fn checksum_before(&self, from: Offset) -> Option<u32> {
-        let progress = self.progress();
-        if from <= progress.log_start() || from > progress.high_watermark() {
-            return None;
-        }
-        let header = self.log.header_at(Offset::new(from.get() - 1)).ok()?;
-        if header.has_gaps() { None } else { Some(header.crc) }
-    }
-
-    /// Returns the offset and timestamp of the first record that is not older than `at`, or `None`
-    /// if every record is older.
-    ///
-    /// For a compressed batch that is too large to decompress, returns its first offset and its
-    /// largest timestamp.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn offset_for_timestamp(
-        &self,
-        at: TimestampMs,
-    ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        let progress = self.progress();
-        let from = progress.log_start();
-        let until = progress.high_watermark();
-        self.log
-            .offset_for_timestamp(at, from, until)
-            .map_err(|error| self.map_read_error(error, from))
-    }
-
-    /// Like [`Self::offset_for_timestamp`], for the largest timestamp of the records before `until`.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn offset_of_max_timestamp(
-        &self,
-        until: Offset,
-    ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        let progress = self.progress();
-        let from = progress.log_start();
-        self.log
-            .offset_of_max_timestamp(from, until.min(progress.high_watermark()))
-            .map_err(|error| self.map_read_error(error, from))
     }
 
     /// CRC32C of everything that a reader can see. Replicas with equal progress have equal
@@ -310,7 +263,7 @@ impl PartitionHandle {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
         let until = until.min(self.progress().high_watermark());
-        self.log.read(from, until, bytes_max).map_err(|error| self.map_read_error(error, from))
+        self.read_stored(from, until, Limit::Soft(bytes_max))
     }
 
     /// Prevents deletion of the partition's files while they are being copied, even of files that
@@ -562,7 +515,9 @@ impl PartitionHandle {
     /// the partition deleted, during the read.
     fn map_read_error(&self, error: quipu_segment::ReadError, from: Offset) -> ReadError {
         match error {
-            quipu_segment::ReadError::OutOfRange { .. } => out_of_range(from, self.progress()),
+            quipu_segment::ReadError::OutOfRange { .. } => {
+                ReadError::out_of_range(from, self.progress())
+            }
             quipu_segment::ReadError::Corruption(damage) => damage.into(),
             quipu_segment::ReadError::Io(failure) => {
                 let is_file_missing = failure.source.kind() == std::io::ErrorKind::NotFound;
@@ -585,13 +540,5 @@ fn is_published(batches: &[Bytes], progress: Progress) -> bool {
 
 fn check_range(from: Offset, progress: Progress) -> Result<(), ReadError> {
     let is_within = (progress.log_start()..=progress.high_watermark()).contains(&from);
-    if is_within { Ok(()) } else { Err(out_of_range(from, progress)) }
-}
-
-fn out_of_range(from: Offset, progress: Progress) -> ReadError {
-    ReadError::OffsetOutOfRange {
-        from,
-        log_start: progress.log_start(),
-        high_watermark: progress.high_watermark(),
-    }
+    if is_within { Ok(()) } else { Err(ReadError::out_of_range(from, progress)) }
 }

@@ -77,6 +77,7 @@ targets! {
     "partition_checkpoint", t::partition_checkpoint::run, t::partition_checkpoint::seeds;
     "archive_list", t::archive_list::run, t::archive_list::seeds;
     // Keys of the tables.
+    "archive_object", t::archive_object::run, t::archive_object::seeds;
     "kv_key", t::kv_key::run, t::kv_key::seeds;
     // A shard's checkpoint: its rows in the tables.
     "shard_rows", t::shard_rows::run, t::shard_rows::seeds;

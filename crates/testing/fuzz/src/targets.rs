@@ -2,6 +2,7 @@
 
 pub(crate) mod access_texts;
 pub(crate) mod archive_list;
+pub(crate) mod archive_object;
 pub(crate) mod audit_file;
 pub(crate) mod backup_manifest;
 pub(crate) mod batch_run;

@@ -52,6 +52,7 @@ mutations! {
     compaction: 1_500,
     partition_checkpoint: 5_000,
     archive_list: 5_000,
+    archive_object: 2_000,
     kv_key: 10_000,
     shard_rows: 1_500,
     bundle: 6_000,

@@ -2,9 +2,10 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use quipu_segment::Extent;
+use quipu_segment::object::{Digest, digest};
 use quipu_types::{Offset, TimestampMs};
 
-use super::entry::{self, Digest, Entry, digest};
+use super::entry::{self, Entry};
 use super::name::ObjectName;
 
 /// The format version and three reserved bytes. Persisted; never reuse.

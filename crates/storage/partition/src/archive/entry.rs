@@ -2,19 +2,10 @@
 
 use bytes::{Buf, BufMut};
 use quipu_segment::Extent;
+use quipu_segment::object::{Digest, ObjectSummary};
 use quipu_types::{Offset, TimestampMs};
-use sha2::{Digest as _, Sha256};
 
 use super::name::ObjectName;
-
-/// A SHA-256 hash.
-pub type Digest = [u8; 32];
-
-/// The SHA-256 of `bytes`.
-#[must_use]
-pub fn digest(bytes: &[u8]) -> Digest {
-    Sha256::digest(bytes).into()
-}
 
 /// Names an object with batches, and has what is needed to verify it and to apply retention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,6 +49,13 @@ impl Entry {
     #[must_use]
     pub fn object_bytes(&self) -> u64 {
         u64::from(self.batch_bytes) + u64::from(self.index_bytes)
+    }
+
+    /// What is needed to verify the object.
+    #[must_use]
+    pub const fn summary(&self) -> ObjectSummary {
+        let Self { start, end, batch_bytes, index_bytes, digest, max_timestamp, .. } = *self;
+        ObjectSummary { start, end, batch_bytes, index_bytes, index_sha256: digest, max_timestamp }
     }
 
     /// The object as a segment, for retention.

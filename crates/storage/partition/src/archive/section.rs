@@ -5,11 +5,12 @@
 //! raises the version. So an unnamed object of an earlier version can never be named again.
 
 use bytes::{Buf, BufMut, Bytes};
+use quipu_segment::object::digest;
 use quipu_types::{MoveId, Offset, Progress, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, CatalogRef, NewCatalog};
-use super::entry::{self, Entry, digest};
+use super::entry::{self, Entry};
 use super::name::ObjectName;
 
 /// Size of the version, the end, the progress of an erasure and the flags.

@@ -9,9 +9,11 @@ use quipu_segment::{Defect, ReadError as LogError};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::{Offset, Progress};
 
+use super::tiers::Limit;
 use super::{PartitionHandle, check_range};
 use crate::aborted::{AbortedBatches, InvalidPage, Links};
-use crate::error::ReadError;
+use crate::archive::ColdRead;
+use crate::error::{ArchiveError, ReadError};
 use crate::transactions::{OpenTransaction, Transactions};
 
 /// What a partition shares with its readers about transactions.
@@ -57,12 +59,12 @@ pub(super) struct StableView {
 }
 
 /// Why a page of aborted ranges cannot be read.
-enum PageError {
-    Log(LogError),
+enum PageError<E> {
+    Read(E),
     Invalid(InvalidPage),
 }
 
-impl From<InvalidPage> for PageError {
+impl<E> From<InvalidPage> for PageError<E> {
     fn from(error: InvalidPage) -> Self {
         Self::Invalid(error)
     }
@@ -100,7 +102,7 @@ impl PartitionHandle {
     /// As [`Self::read`]. An offset between the last stable offset and the high watermark is in
     /// range, and has no batches yet.
     pub fn read_committed(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
-        self.read_without_aborted(from, |until| self.log.read(from, until, bytes_max))
+        self.read_without_aborted(from, Limit::Soft(bytes_max))
     }
 
     /// Like [`Self::read_committed`], with the limit of [`Self::read_within`].
@@ -112,14 +114,10 @@ impl PartitionHandle {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
-        self.read_without_aborted(from, |until| self.log.read_within(from, until, bytes_max))
+        self.read_without_aborted(from, Limit::Hard(bytes_max))
     }
 
-    fn read_without_aborted(
-        &self,
-        from: Offset,
-        read_until: impl FnOnce(Offset) -> Result<Vec<Bytes>, LogError>,
-    ) -> Result<Vec<Bytes>, ReadError> {
+    fn read_without_aborted(&self, from: Offset, limit: Limit) -> Result<Vec<Bytes>, ReadError> {
         let StableView { progress, last_stable: mut until, transactions } = self.stable_view();
         check_range(from, progress)?;
         if from >= until {
@@ -129,16 +127,43 @@ impl PartitionHandle {
             until = until.plus(1).min(progress.high_watermark());
         }
 
-        let is_aborted = self.aborted_check(transactions);
-        let read_error = |error| self.map_read_error(error, from);
-        let mut batches = read_until(until).map_err(read_error)?;
-        for batch in &mut batches {
-            let header = BatchHeader::decode(batch).expect("it was verified when it was read");
-            if is_aborted(&header).map_err(read_error)? {
-                *batch = ValidatedBatch::emptied(&header).bytes().clone();
+        let local = self.unless_released(from, || {
+            let batches = self.read_segments(from, until, limit)?;
+            without_aborted(batches, self.aborted_check(Arc::clone(&transactions)))
+        });
+        if let Some(result) = local {
+            return result;
+        }
+
+        let mut cold = self.cold_read();
+        let batches = cold.batches(limit.block_read(from, until))?;
+        let links = Arc::clone(&self.transactions.links);
+        let mut aborted = AbortedBatches::with_links(transactions, links);
+        without_aborted(batches, |batch| {
+            self.is_archived_batch_aborted(batch, &mut aborted, &mut cold)
+        })
+    }
+
+    /// The pages that follow an archived batch may be in either tier.
+    fn is_archived_batch_aborted(
+        &self,
+        batch: &BatchHeader,
+        aborted: &mut AbortedBatches,
+        cold: &mut ColdRead<'_>,
+    ) -> Result<bool, ReadError> {
+        let read_page = |at| {
+            let local = self.unless_released(at, || self.read_marker(at));
+            page_of(at, local.unwrap_or_else(|| cold.one_batch(at)))
+        };
+
+        match aborted.contains(batch, read_page) {
+            Ok(is_aborted) => Ok(is_aborted),
+            Err(PageError::Read(error)) => Err(error),
+            Err(PageError::Invalid(page)) => {
+                let url = format!("of partition {}", self.id);
+                Err(ArchiveError::Damaged { url, cause: page.to_string() }.into())
             }
         }
-        Ok(batches)
     }
 
     /// The offset of a page of aborted ranges that a reader has found damaged since the last call.
@@ -158,27 +183,56 @@ impl PartitionHandle {
         let links = Arc::clone(&self.transactions.links);
         let aborted = RefCell::new(AbortedBatches::with_links(state, links));
 
-        move |batch| match aborted.borrow_mut().contains(batch, |at| self.read_page(at)) {
+        move |batch| match aborted
+            .borrow_mut()
+            .contains(batch, |at| page_of(at, self.read_marker(at)))
+        {
             Ok(is_aborted) => Ok(is_aborted),
-            Err(PageError::Log(error)) => Err(error),
+            Err(PageError::Read(error)) => Err(error),
             Err(PageError::Invalid(InvalidPage(at))) => {
                 Err(self.log.corruption_at(at, Defect::AbortedPage))
             }
         }
     }
 
-    /// Reads the page of aborted ranges from the marker at `offset`.
-    fn read_page(&self, offset: Offset) -> Result<Bytes, PageError> {
+    /// Reads a marker with a page of aborted ranges from the segments.
+    fn read_marker(&self, offset: Offset) -> Result<Vec<Bytes>, LogError> {
         // A read returns its first batch whatever the size limit.
         let bytes_max = 1;
         let result = self.log.read(offset, offset.plus(1), bytes_max);
         if let Err(LogError::Corruption(_)) = result {
             *self.transactions.damaged_page.lock() = Some(offset);
         }
-
-        let invalid = InvalidPage(offset);
-        let stored = result.map_err(PageError::Log)?.pop().ok_or(invalid)?;
-        let marker = ValidatedBatch::parse(stored).map_err(|_| invalid)?;
-        Ok(marker.page().ok_or(invalid)?)
+        result
     }
+}
+
+/// The page in the marker that was read at `offset`.
+fn page_of<E>(offset: Offset, read: Result<Vec<Bytes>, E>) -> Result<Bytes, PageError<E>> {
+    let invalid = InvalidPage(offset);
+    let stored = read.map_err(PageError::Read)?.pop().ok_or(invalid)?;
+    let marker = ValidatedBatch::parse(stored).map_err(|_| invalid)?;
+    Ok(marker.page().ok_or(invalid)?)
+}
+
+/// Empties the aborted batches. If the check fails after the first batch, the result ends there, and
+/// the next read reports the error.
+fn without_aborted<E>(
+    mut batches: Vec<Bytes>,
+    mut is_aborted: impl FnMut(&BatchHeader) -> Result<bool, E>,
+) -> Result<Vec<Bytes>, E> {
+    let mut checked_count = 0;
+    for batch in &mut batches {
+        let header = BatchHeader::decode(batch).expect("it was verified when it was read");
+        match is_aborted(&header) {
+            Ok(false) => {}
+            Ok(true) => *batch = ValidatedBatch::emptied(&header).bytes().clone(),
+            Err(error) if checked_count == 0 => return Err(error),
+            Err(_) => break,
+        }
+        checked_count += 1;
+    }
+
+    batches.truncate(checked_count);
+    Ok(batches)
 }

@@ -68,7 +68,8 @@ impl ObjectIndex {
         let mut offset = summary.start;
         let mut position = 0;
         while !rest.is_empty() {
-            let block = BlockEntry::take(&mut rest, offset, position).ok_or(InvalidObject::Index)?;
+            let block =
+                BlockEntry::take(&mut rest, offset, position).ok_or(InvalidObject::Index)?;
             offset = block.offsets.end;
             position = block.bytes.end;
             blocks.push(block);

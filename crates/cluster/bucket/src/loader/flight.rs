@@ -1,0 +1,265 @@
+//! The task of one load: it waits for its share, sends the request, and reads ahead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_partition::ArchiveError;
+use quipu_partition::archive::{Miss, PieceKey, PieceRequest};
+use quipu_runtime::{OnExit, run_blocking};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::shares::{Admission, Reader};
+use super::{Loader, Outcome, READER_GRACE, State, stopping, unavailable};
+use crate::error::BucketError;
+
+/// The size of a *run*, which is the blocks that a sequential reader loads with one request.
+const RUN_BYTES_MAX: u64 = 4 << 20;
+/// A run takes at most one in this many parts of the spare memory. With many partitions the runs
+/// therefore shrink, instead of evicting each other before they are read.
+const RUN_PARTS: u64 = 32;
+/// When a reader begins a run, this many further runs are loaded.
+const RUNS_AHEAD: u64 = 2;
+/// The pause before a failed load is repeated.
+const BACKOFF: Duration = Duration::from_millis(250);
+/// How long a failure is reported while the next attempt runs.
+const FAILURE_AGE_MAX: Duration = Duration::from_secs(30);
+/// Limits the memory of failures during an outage.
+const FAILURES_MAX: usize = 4_096;
+
+/// What a load's task shares with its readers.
+pub(super) struct Flight {
+    outcome: watch::Receiver<Option<Outcome>>,
+    /// When a reader last missed one of its pieces. `None` if it only reads ahead.
+    missed_at: Mutex<Option<Duration>>,
+}
+
+/// The failed load of a piece.
+pub(super) struct Failure {
+    error: ArchiveError,
+    at: Duration,
+    miss: Miss,
+}
+
+struct Task {
+    loader: Loader,
+    reader: Reader,
+    miss: Miss,
+    request: Arc<PieceRequest>,
+    flight: Arc<Flight>,
+    outcome: watch::Sender<Option<Outcome>>,
+    admission: Admission,
+    is_retry: bool,
+}
+
+impl Flight {
+    pub(super) fn join(&self, now: Duration) -> watch::Receiver<Option<Outcome>> {
+        *self.missed_at.lock() = Some(now);
+        self.outcome.clone()
+    }
+
+    fn missed_at(&self) -> Option<Duration> {
+        *self.missed_at.lock()
+    }
+}
+
+impl Failure {
+    pub(super) fn if_recent(&self, now: Duration) -> Option<ArchiveError> {
+        (now < self.at + FAILURE_AGE_MAX).then(|| self.error.clone())
+    }
+
+    pub(super) fn damaged_url(&self) -> Option<&str> {
+        let ArchiveError::Damaged { url, .. } = &self.error else { return None };
+        self.miss.is_current().then_some(url.as_str())
+    }
+}
+
+impl State {
+    fn spare_bytes(&self, now: Duration) -> u64 {
+        self.cache.spare_bytes(now).saturating_sub(self.requested_bytes)
+    }
+
+    fn run_bytes(&self, now: Duration) -> u64 {
+        (self.spare_bytes(now) / RUN_PARTS).min(RUN_BYTES_MAX)
+    }
+
+    fn record_failure(&mut self, key: PieceKey, failure: Failure) {
+        self.failures.insert(key, failure);
+        if self.failures.len() > FAILURES_MAX {
+            let oldest = self.failures.iter().min_by_key(|(_, failure)| failure.at);
+            let oldest = oldest.map_or(key, |(key, _)| *key);
+            self.failures.remove(&oldest);
+        }
+    }
+}
+
+impl Loader {
+    /// Starts the load of a piece that has none.
+    pub(super) fn start(
+        &self,
+        state: &mut State,
+        miss: Miss,
+        reader: &Reader,
+    ) -> Result<Arc<Flight>, ArchiveError> {
+        // A retry requests only the piece itself, in case the size of the run made it fail.
+        let is_retry = state.failures.contains_key(&miss.key());
+        let is_run = reader.is_sequential && !is_retry;
+        let run_bytes = if is_run { state.run_bytes(self.0.clock.monotonic()) } else { 0 };
+        let request = miss.request(run_bytes, |key| state.flights.contains_key(key));
+        let admission = state.shares.admit(reader, request.size_bytes())?;
+
+        let (sender, outcome) = watch::channel(None);
+        let flight = Arc::new(Flight { outcome, missed_at: Mutex::new(None) });
+        for key in request.keys() {
+            state.flights.insert(key, Arc::clone(&flight));
+        }
+        state.requested_bytes += request.size_bytes();
+
+        let task = Task {
+            loader: self.clone(),
+            reader: reader.clone(),
+            miss,
+            request: Arc::new(request),
+            flight: Arc::clone(&flight),
+            outcome: sender,
+            admission,
+            is_retry,
+        };
+        self.0.tasks.spawn("load", OnExit::Log, task.run());
+        Ok(flight)
+    }
+
+    /// Starts the loads after the run that a reader has begun, if memory and requests are spare.
+    fn read_ahead(&self, begun: &Miss, reader: &Reader) {
+        let now = self.0.clock.monotonic();
+        let mut state = self.0.state.lock();
+        if state.spare_bytes(now) < state.cache.capacity_bytes() / 2 {
+            return;
+        }
+
+        let distance_bytes = (1 + RUNS_AHEAD) * state.run_bytes(now);
+        for miss in begun.ahead(distance_bytes) {
+            let key = miss.key();
+            if state.flights.contains_key(&key) {
+                continue;
+            }
+
+            let may_start =
+                state.shares.has_spare_request(reader) && !state.failures.contains_key(&key);
+            if !may_start || self.start(&mut state, miss, reader).is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl Task {
+    async fn run(self) {
+        if self.is_retry {
+            sleep(BACKOFF).await;
+        }
+
+        let memory = self.admission.memory().await;
+        let outcome = self.load().await;
+        let first_piece = outcome.as_ref().ok().and_then(|pieces| pieces.first());
+        let first_use = first_piece.map(|piece| piece.first_use());
+        self.record(&outcome);
+
+        // A waiting reader pins the pieces itself. For one that polls, this task pins them, and
+        // keeps its memory so that further loads wait.
+        let is_polled = self.flight.missed_at().is_some() && !self.has_waiter();
+        self.outcome.send_replace(Some(outcome));
+
+        let loader = self.loader.clone();
+        let reader = self.reader.clone();
+        let begun = self.miss.unpinned();
+        let reservation = is_polled.then_some((self, memory));
+
+        let Some(first_use) = first_use else { return };
+        if !is_polled && !reader.is_sequential {
+            return;
+        }
+        let is_used = timeout(READER_GRACE, first_use).await.unwrap_or(false);
+        drop(reservation);
+
+        if is_used && reader.is_sequential {
+            loader.read_ahead(&begun, &reader);
+        }
+    }
+
+    /// Returns no piece if there is no reason to load any. A reader then repeats its read.
+    async fn load(&self) -> Outcome {
+        let _request = self.admission.request().await;
+        if self.is_abandoned() {
+            return Ok(Vec::new());
+        }
+
+        match self.download().await {
+            Err(ArchiveError::Damaged { .. }) if !self.miss.is_current() => Ok(Vec::new()),
+            outcome => outcome,
+        }
+    }
+
+    async fn download(&self) -> Outcome {
+        let shared = &self.loader.0;
+        let bucket =
+            shared.bucket.as_ref().ok_or_else(|| unavailable(BucketError::no_location()))?;
+        let archive = (shared.archive_id)().ok_or_else(|| {
+            unavailable("this node's metadata does not have the archive's id yet")
+        })?;
+
+        let key = self.miss.key();
+        let name = key.object.path(archive, key.partition);
+        let damaged = |cause: String| ArchiveError::Damaged { url: bucket.url(&name), cause };
+        let response = match bucket.get(&name, self.request.bytes()).await {
+            Ok(response) => response,
+            Err(error) if error.is_damage() => return Err(damaged(error.message)),
+            Err(error) => return Err(unavailable(error)),
+        };
+
+        let request = Arc::clone(&self.request);
+        let verified = run_blocking(move || request.accept(&response)).await;
+        verified.map_err(|_| stopping())?.map_err(|error| damaged(error.to_string()))
+    }
+
+    /// Ends the flight, so that no further reader joins it, and keeps its pieces or its failure.
+    fn record(&self, outcome: &Outcome) {
+        let now = self.loader.0.clock.monotonic();
+        let mut state = self.loader.0.state.lock();
+        for key in self.request.keys() {
+            state.flights.remove(&key);
+        }
+        state.requested_bytes -= self.request.size_bytes();
+
+        match outcome {
+            Ok(pieces) => {
+                for piece in pieces {
+                    state.failures.remove(&piece.key());
+                }
+                if self.miss.is_current() {
+                    state.cache.insert(pieces, now);
+                }
+            }
+            Err(error) => {
+                if let Some(suppressed) = state.warnings.admit(&self.loader.0.clock) {
+                    tracing::warn!(%error, suppressed, "a read of the archive failed");
+                }
+                let failure = Failure { error: error.clone(), at: now, miss: self.miss.unpinned() };
+                state.record_failure(self.miss.key(), failure);
+            }
+        }
+    }
+
+    fn has_waiter(&self) -> bool {
+        // The flight has one receiver itself.
+        self.outcome.receiver_count() > 1
+    }
+
+    /// Whether the readers have left while the load was queued.
+    fn is_abandoned(&self) -> bool {
+        let now = self.loader.0.clock.monotonic();
+        let is_old = self.flight.missed_at().is_some_and(|at| at + READER_GRACE < now);
+        is_old && !self.has_waiter()
+    }
+}

@@ -1,0 +1,158 @@
+//! Divides requests and memory among readers. All sequential readers together get half of what the
+//! node has, and any one reader gets a quarter.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quipu_partition::ArchiveError;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::unavailable;
+
+/// The requests that one reader may have in flight.
+const READER_REQUESTS_MAX: usize = 16;
+/// The loads that one reader may have queued. A fetch starts one for each cold partition.
+const READER_QUEUE_MAX: usize = 4_096;
+/// The sizes of the shared pools, as multiples of one reader's.
+const SEQUENTIAL_SHARES: usize = 2;
+const NODE_SHARES: usize = 4;
+/// A reader can always have this many loads in memory, whatever their sizes. A fetch needs the
+/// batch before its offset, and the batch at it.
+const READER_LOADS_MIN: usize = 2;
+const KIB: u64 = 1 << 10;
+
+/// The principal, queue or task for which a piece is loaded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reader {
+    name: Arc<str>,
+    pub(super) is_sequential: bool,
+}
+
+impl Reader {
+    /// A reader that continues where it stopped. The following blocks are loaded in advance.
+    #[must_use]
+    pub fn sequential(name: &str) -> Self {
+        Self { name: name.into(), is_sequential: true }
+    }
+
+    /// A reader of scattered records. Only the blocks that it needs are loaded.
+    #[must_use]
+    pub fn random(name: &str) -> Self {
+        Self { name: name.into(), is_sequential: false }
+    }
+}
+
+pub(super) type Permits = Vec<OwnedSemaphorePermit>;
+
+struct Pool {
+    queue: Arc<Semaphore>,
+    requests: Arc<Semaphore>,
+    memory_kib: Arc<Semaphore>,
+}
+
+pub(super) struct Shares {
+    /// The most that one load is charged.
+    load_kib_max: u32,
+    node: Arc<Pool>,
+    sequential: Arc<Pool>,
+    readers: BTreeMap<Reader, Arc<Pool>>,
+}
+
+/// A load's place in the queues.
+pub(super) struct Admission {
+    /// The reader's own pool is first, so that its backlog does not wait in the shared pools.
+    pools: Vec<Arc<Pool>>,
+    kib: u32,
+    _queued: Permits,
+}
+
+impl Pool {
+    fn new(shares: usize, load_kib_max: u32) -> Arc<Self> {
+        let semaphore = |per_share: usize| Arc::new(Semaphore::new(shares * per_share));
+        Arc::new(Self {
+            queue: semaphore(READER_QUEUE_MAX),
+            requests: semaphore(READER_REQUESTS_MAX),
+            memory_kib: semaphore(READER_LOADS_MIN * load_kib_max as usize),
+        })
+    }
+}
+
+impl Shares {
+    pub(super) fn new(memory_bytes: u64) -> Self {
+        let node_loads_min = (NODE_SHARES * READER_LOADS_MIN) as u64;
+        let load_kib_max = to_kib(memory_bytes / node_loads_min);
+        Self {
+            load_kib_max,
+            node: Pool::new(NODE_SHARES, load_kib_max),
+            sequential: Pool::new(SEQUENTIAL_SHARES, load_kib_max),
+            readers: BTreeMap::new(),
+        }
+    }
+
+    /// Whether the reader has fewer loads than it may have in flight.
+    pub(super) fn has_spare_request(&self, reader: &Reader) -> bool {
+        let Some(pool) = self.readers.get(reader) else { return true };
+        let queued_count = READER_QUEUE_MAX - pool.queue.available_permits();
+        queued_count < READER_REQUESTS_MAX
+    }
+
+    /// Queues a load of this size.
+    pub(super) fn admit(&mut self, reader: &Reader, bytes: u64) -> Result<Admission, ArchiveError> {
+        let mut pools = vec![self.pool_of(reader)];
+        if reader.is_sequential {
+            pools.push(Arc::clone(&self.sequential));
+        }
+        pools.push(Arc::clone(&self.node));
+
+        let mut queued = Vec::new();
+        for pool in &pools {
+            let permit = Arc::clone(&pool.queue).try_acquire_owned();
+            queued.push(permit.map_err(|_| queue_is_full())?);
+        }
+        Ok(Admission { pools, kib: to_kib(bytes).min(self.load_kib_max), _queued: queued })
+    }
+
+    fn pool_of(&mut self, reader: &Reader) -> Arc<Pool> {
+        if let Some(pool) = self.readers.get(reader) {
+            return Arc::clone(pool);
+        }
+
+        // Forget the readers that have no load.
+        self.readers.retain(|_, pool| Arc::strong_count(pool) > 1);
+        let pool = Pool::new(1, self.load_kib_max);
+        self.readers.insert(reader.clone(), Arc::clone(&pool));
+        pool
+    }
+}
+
+impl Admission {
+    /// Waits for the memory of the load.
+    pub(super) async fn memory(&self) -> Permits {
+        self.acquire(|pool| &pool.memory_kib, self.kib).await
+    }
+
+    /// Waits until another request may be sent.
+    pub(super) async fn request(&self) -> Permits {
+        self.acquire(|pool| &pool.requests, 1).await
+    }
+
+    async fn acquire(&self, resource: fn(&Pool) -> &Arc<Semaphore>, count: u32) -> Permits {
+        let mut permits = Vec::new();
+        for pool in &self.pools {
+            let permit = Arc::clone(resource(pool)).acquire_many_owned(count).await;
+            permits.push(permit.expect("the semaphore is never closed"));
+        }
+        permits
+    }
+}
+
+fn to_kib(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(KIB)).unwrap_or(u32::MAX).max(1)
+}
+
+fn queue_is_full() -> ArchiveError {
+    unavailable(format!(
+        "too many loads are queued (at most {READER_QUEUE_MAX} per reader, and fewer if there are \
+         many readers); retry, or read fewer partitions concurrently"
+    ))
+}
