@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use quipu_indexes::IndexError;
-use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_node::error::{RETRY_LATER, RETRY_SOON, RouteError};
 use quipu_shard::ControlError;
 use quipu_types::health::Full;
 use quipu_types::limits::PARTITION_QUEUE_ENTRIES_MAX;
@@ -38,6 +38,12 @@ pub enum QueueError {
     #[error("reading offset {offset} failed: {reason}")]
     #[op(Internal, effect = None, retry = RETRY_LATER, offset)]
     Io { offset: Offset, reason: String },
+    #[error("the record at offset {offset} is being loaded from the archive")]
+    #[op(PartitionNotReady, effect = None, retry = RETRY_SOON, offset)]
+    Loading { offset: Offset },
+    #[error("{reason}")]
+    #[op(ArchiveUnavailable, effect = None, retry = RETRY_LATER)]
+    ArchiveUnavailable { reason: String },
     #[error(
         "the record at offset {offset} has no due time in a header {DUE_HEADER}: only a delayed \
          record can be cancelled"
@@ -84,6 +90,11 @@ impl QueueError {
 
     pub(crate) fn is_indexing(&self) -> bool {
         matches!(self, Self::Index(IndexError::Indexing { .. }))
+    }
+
+    /// Whether a record or the index waits for a load from the archive.
+    pub(crate) fn is_loading(&self) -> bool {
+        matches!(self, Self::Loading { .. } | Self::Index(IndexError::Cold { .. }))
     }
 }
 

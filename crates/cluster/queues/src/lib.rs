@@ -4,7 +4,8 @@
 //! - Tasks: one per open shard (`duty`), and one per partition that has queues or markers and that
 //!   this node leads. The latter creates and removes queues (`sync`), admits records (`admission`),
 //!   counts delays (`census`), watches cursors (`stalls`) and wakes receivers (`wait`). None of
-//!   them runs while nothing changes and no record waits for a time or for its admission.
+//!   them runs while nothing changes and no record waits for a time or for its admission. Each
+//!   load from the archive (`reader`) has a task too.
 //! - Architecture invariants: the queues of a partition are chosen from confirmed metadata; no
 //!   command relies on the leader's view of the state; a record that is locked but not returned is
 //!   deferred, so that the delivery does not count.

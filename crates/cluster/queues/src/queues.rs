@@ -72,7 +72,7 @@ impl Queues {
     pub fn new(node: &Arc<Node>, indexes: &Arc<Indexes>) -> Arc<Self> {
         let node = Arc::clone(node);
         let indexes = Arc::clone(indexes);
-        let reader = Arc::new(Reader::new(node.clock.clone()));
+        let reader = Arc::new(Reader::new(&node));
         Arc::new(Self { node, indexes, reader, led: RwLock::default(), activities: Arc::default() })
     }
 

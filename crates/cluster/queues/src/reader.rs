@@ -1,5 +1,7 @@
 //! Reads records by offset, through the node's cache of decompressed batches.
 
+mod loads;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,13 +10,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_compression::with_decompressed;
 use quipu_node::error::RouteError;
-use quipu_partition::{PartitionHandle, ReadError};
-use quipu_runtime::{Clock, Deadline, LogLimiter, run_blocking};
+use quipu_node::{ColdReader, Node};
+use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
+use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_types::limits::{BATCH_CHECKS_MAX, DECOMPRESSED_BYTES_MAX};
 use quipu_types::record::{BatchHeader, HEADER_BYTES, IndexedRecords, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
+pub(crate) use self::loads::LOADS_MAX;
+use self::loads::{LOAD_FAILURE_SHOWN, Loads};
 use crate::error::QueueError;
 
 /// The sizes of the two parts of the cache; see [`Reuse`].
@@ -44,10 +49,12 @@ pub(crate) enum Reuse {
 type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
 
 pub(crate) struct Reader {
-    clock: Clock,
+    node: Arc<Node>,
     cache: Mutex<Cache>,
     /// Bounds the memory and the threads of concurrent reads.
     reads: Arc<Semaphore>,
+    loads: Mutex<Loads>,
+    load_ended: Notify,
     failure: Mutex<Option<Failure>>,
     pub(crate) log: LogLimiter,
     pub(crate) repair: OnceLock<Repair>,
@@ -62,11 +69,13 @@ struct Failure {
 }
 
 impl Reader {
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(node: &Arc<Node>) -> Self {
         Self {
-            clock,
+            node: Arc::clone(node),
             cache: Mutex::default(),
             reads: Arc::new(Semaphore::new(BATCH_CHECKS_MAX)),
+            loads: Mutex::default(),
+            load_ended: Notify::new(),
             failure: Mutex::default(),
             log: LogLimiter::default(),
             repair: OnceLock::new(),
@@ -74,7 +83,8 @@ impl Reader {
     }
 
     pub(crate) fn clear(&self) {
-        *self.cache.lock() = Cache::default();
+        let mut cache = self.cache.lock();
+        *cache = Cache { generation: cache.generation + 1, ..Cache::default() };
     }
 
     pub(crate) fn cached(
@@ -87,8 +97,11 @@ impl Reader {
 
     /// The batch that covers `offset`. A read from the disk also caches about `ahead_bytes` of
     /// later batches. Do not hold the result during a long wait, or its memory has no bound.
+    ///
+    /// It never waits for the archive. It starts a load, and returns [`QueueError::Loading`] or the
+    /// failure of an earlier load.
     pub(crate) async fn batch(
-        &self,
+        self: &Arc<Self>,
         handle: &PartitionHandle,
         offset: Offset,
         ahead_bytes: usize,
@@ -117,6 +130,9 @@ impl Reader {
             (read.map(|stored| decode_run(&stored, ahead_bytes)), permit)
         };
         let (read, _permit) = run_blocking(job).await.map_err(|_| RouteError::Stopping)?;
+        if matches!(read, Err(ReadError::Cold(_))) {
+            return Err(self.start_load(handle, offset, ahead_bytes, reuse));
+        }
         let batches = read.map_err(|error| self.report_failure(partition, offset, &error))?;
 
         let mut cache = self.cache.lock();
@@ -138,6 +154,83 @@ impl Reader {
         Err(QueueError::OffsetOutOfRange { offset, log_start, high_watermark: offset })
     }
 
+    /// Waits after [`QueueError::Loading`], until [`Self::batch`] may do better.
+    pub(crate) async fn wait_for_load(&self, partition: PartitionId, offset: Offset) {
+        loop {
+            let ended = self.load_ended.notified();
+            let is_pending = self.loads.lock().is_pending((partition, offset));
+            if !is_pending || self.cached(partition, offset).is_some() {
+                return;
+            }
+            ended.await;
+        }
+    }
+
+    /// Loads a batch in a task, so that even callers that cannot wait make progress. Returns the
+    /// error for the caller.
+    fn start_load(
+        self: &Arc<Self>,
+        handle: &PartitionHandle,
+        offset: Offset,
+        ahead_bytes: usize,
+        reuse: Reuse,
+    ) -> QueueError {
+        let key = (handle.id(), offset);
+        let now = self.node.clock.monotonic();
+        let is_new = self.loads.lock().start(key, now);
+        if is_new {
+            let reader = Arc::clone(self);
+            let handle = handle.clone();
+            self.node.tasks.spawn("queue-load", OnExit::Log, async move {
+                let result = reader.load(handle, offset, ahead_bytes, reuse).await;
+                reader.loads.lock().end(key, result, reader.node.clock.monotonic());
+                reader.load_ended.notify_waiters();
+            });
+        }
+        self.loads.lock().error(key, now)
+    }
+
+    /// Reads batches from the archive into the cache. It holds no permit while it waits.
+    async fn load(
+        &self,
+        handle: PartitionHandle,
+        offset: Offset,
+        ahead_bytes: usize,
+        reuse: Reuse,
+    ) -> Result<(), QueueError> {
+        let partition = handle.id();
+        let generation = self.cache.lock().generation;
+        let reader = self.cold_reader(partition, offset, ahead_bytes);
+        let read = move || handle.read_committed(offset, ahead_bytes);
+        let result = Box::pin(self.node.read(&reader, None, read)).await;
+        let stored = result.map_err(|error| self.report_failure(partition, offset, &error))?;
+
+        let _permit = self.reads.acquire().await;
+        let decoding = run_blocking(move || decode_run(&stored, ahead_bytes));
+        let batches = decoding.await.map_err(|_| RouteError::Stopping)?;
+
+        let mut cache = self.cache.lock();
+        if cache.generation == generation {
+            for batch in batches {
+                cache.insert(partition, batch, reuse);
+            }
+        }
+        Ok(())
+    }
+
+    /// The queues of a topic share their batches, and therefore their share of the node's loads.
+    fn cold_reader(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        ahead_bytes: usize,
+    ) -> ColdReader {
+        let name = format!("queues of {}", partition.topic);
+        let previous = Offset::new(offset.get().saturating_sub(1));
+        let continues_scan = ahead_bytes > 0 && self.cached(partition, previous).is_some();
+        if continues_scan { ColdReader::sequential(&name) } else { ColdReader::random(&name) }
+    }
+
     fn report_failure(
         &self,
         partition: PartitionId,
@@ -157,19 +250,27 @@ impl Reader {
                 QueueError::Corrupt { offset, reason }
             }
             ReadError::Io(_) => QueueError::Io { offset, reason },
+            ReadError::Archive(ArchiveError::Damaged { .. }) => {
+                QueueError::Corrupt { offset, reason }
+            }
+            ReadError::Archive(ArchiveError::Unavailable { .. }) | ReadError::Cold(_) => {
+                QueueError::ArchiveUnavailable { reason }
+            }
         };
 
-        if let Some(suppressed) = self.log.admit(&self.clock) {
+        if let Some(suppressed) = self.log.admit(&self.node.clock) {
             tracing::warn!(%partition, %offset, %error, suppressed, "a queue cannot read a record; retrying");
         }
-        let shown_until = Deadline::after(&self.clock, FAILURE_SHOWN);
+        let is_load = matches!(error, ReadError::Archive(_));
+        let shown_for = if is_load { LOAD_FAILURE_SHOWN } else { FAILURE_SHOWN };
+        let shown_until = Deadline::after(&self.node.clock, shown_for);
         *self.failure.lock() = Some(Failure { partition, reason: error.to_string(), shown_until });
         queue_error
     }
 
     pub(crate) fn recent_failure(&self) -> Option<(PartitionId, String)> {
         let failure = self.failure.lock().clone()?;
-        if failure.shown_until.is_past(&self.clock) {
+        if failure.shown_until.is_past(&self.node.clock) {
             return None;
         }
         Some((failure.partition, failure.reason))
@@ -213,6 +314,8 @@ struct Cache {
     batches: BTreeMap<(PartitionId, Offset), Arc<IndexedRecords>>,
     likely: CachePart,
     unlikely: CachePart,
+    /// Rises when the cache is cleared. A load that started earlier may have erased records.
+    generation: u64,
 }
 
 #[derive(Default)]

@@ -13,13 +13,13 @@ use quipu_types::limits::{
 };
 use quipu_types::queue::{QueueSettings, Verdict};
 use quipu_types::record::{IndexedRecords, Record};
-use quipu_types::{PartitionIndex, QueueId};
+use quipu_types::{Offset, PartitionIndex, QueueId};
 use tokio::sync::oneshot;
 
 use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
 use crate::queues::{QueueRef, Queues};
-use crate::reader::{NO_READ_AHEAD, Reuse};
+use crate::reader::{LOADS_MAX, NO_READ_AHEAD, Reuse};
 
 /// How long a call that finds nothing ready waits for an admission in progress.
 const ADMISSION_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,6 +33,10 @@ const NEAR_OFFSETS: u64 = 16;
 /// How long a record is deferred if it was locked but not delivered, because it could not be read
 /// or the caller has left.
 const UNDELIVERED_PAUSE_MS: u64 = 1_000;
+/// How long a call waits for the archive, if it has no other record.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long archived records are deferred while the archive is unavailable.
+const OUTAGE_PAUSE_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
 pub struct ReceiveCommand {
@@ -66,6 +70,38 @@ struct Locks {
     unread: VecDeque<Delivery>,
     read: Vec<(Delivery, Record)>,
     unreadable: Vec<Delivery>,
+    /// The records that the next call may read. They are deferred without a pause.
+    skipped: Vec<Delivery>,
+}
+
+/// Why some locked records were not read.
+#[derive(Default)]
+struct Misses {
+    /// The offsets that had to be requested from the archive.
+    cold: Vec<Offset>,
+    /// The first failure, or else [`QueueError::Loading`].
+    error: Option<QueueError>,
+}
+
+impl Misses {
+    /// Sets aside the next unread record, whose read has returned `error`.
+    fn add(&mut self, locks: &mut Locks, error: QueueError) {
+        let delivery = locks.unread.pop_front().expect("its offset was just read");
+        if error.is_loading() || matches!(error, QueueError::ArchiveUnavailable { .. }) {
+            self.cold.push(delivery.offset);
+        }
+
+        if error.is_loading() {
+            locks.skipped.push(delivery);
+        } else {
+            locks.unreadable.push(delivery);
+        }
+
+        let is_trimmed = matches!(error, QueueError::OffsetOutOfRange { .. });
+        if !is_trimmed && self.error.as_ref().is_none_or(QueueError::is_loading) {
+            self.error = Some(error);
+        }
+    }
 }
 
 impl Locks {
@@ -105,6 +141,7 @@ impl Drop for Locks {
             .chain(&self.unread)
             .chain(&self.unreadable);
         self.settle(undelivered, Verdict::Defer, Some(UNDELIVERED_PAUSE_MS));
+        self.settle(&self.skipped, Verdict::Defer, None);
     }
 }
 
@@ -132,12 +169,7 @@ impl Queues {
 
         let mut records = Vec::new();
         if wait_until_ready(&led, queue.id, deadline).await {
-            let locking = self.lock(&led, &command, led.rules(&queue.settings));
-            let read = async {
-                let response = self.node.wait_for_commit(led.shard.id(), locking).await;
-                let locks = response.and_then(Result::ok).ok_or(ControlError::LeadershipLost)??;
-                self.read(locks).await
-            };
+            let read = self.lock_and_read(&led, &command, &queue.settings, deadline);
             records = deadline.timeout(clock, read).await.map_err(|_| ControlError::Deadline)??;
         }
 
@@ -157,14 +189,55 @@ impl Queues {
         self.reader.clear();
     }
 
-    /// Proposes the command that locks ready records. A separate task awaits its outcome, so that
-    /// the records are deferred even if the caller has left by then.
-    fn lock(
+    async fn lock_and_read(
+        &self,
+        led: &Arc<LedPartition>,
+        command: &ReceiveCommand,
+        settings: &QueueSettings,
+        deadline: Deadline,
+    ) -> Result<Vec<(Delivery, Record)>, QueueError> {
+        let rules = led.rules(settings);
+        let locks = self.lock(led, command, rules).await?;
+
+        // The wait ends long before the locks, because an expired lock counts as a delivery.
+        let remaining = deadline.remaining(&self.node.clock);
+        let load_timeout = LOAD_TIMEOUT.min(settings.lock / 4).min(remaining / 2);
+        let result = self.read(locks, load_timeout).await;
+
+        if matches!(result, Err(QueueError::ArchiveUnavailable { .. })) {
+            self.defer_archived(led, command, rules).await?;
+        }
+        result
+    }
+
+    /// Defers the archived records at the front of the queue together. Otherwise, a local record
+    /// behind them might wait for one failed call for each.
+    async fn defer_archived(
         &self,
         led: &Arc<LedPartition>,
         command: &ReceiveCommand,
         rules: Rules,
-    ) -> oneshot::Receiver<Result<Locks, QueueError>> {
+    ) -> Result<(), QueueError> {
+        let records_max = u32::try_from(QUEUE_CALL_ITEMS_MAX).expect("it is 1,000");
+        let largest = ReceiveCommand { records_max, bytes_max: 0, ..command.clone() };
+        let mut locks = self.lock(led, &largest, rules).await?;
+
+        let released_end = led.handle.released_end();
+        let (archived, local): (Vec<_>, Vec<_>) =
+            locks.unread.drain(..).partition(|delivery| delivery.offset < released_end);
+        locks.settle(&archived, Verdict::Defer, Some(OUTAGE_PAUSE_MS));
+        locks.settle(&local, Verdict::Defer, None);
+        Ok(())
+    }
+
+    /// Locks ready records. A separate task awaits the command's outcome, so that the records are
+    /// deferred even if the caller has left by then.
+    async fn lock(
+        &self,
+        led: &Arc<LedPartition>,
+        command: &ReceiveCommand,
+        rules: Rules,
+    ) -> Result<Locks, QueueError> {
         let queue = command.queue.id;
         let now = self.node.cluster_time();
         let records_max = command.records_max;
@@ -174,35 +247,66 @@ impl Queues {
         let command = Command::Receive { queue, now, rules, records_max, bytes_max };
         let proposal = led.propose(command, led.node.commit_deadline());
 
+        let shard = led.shard.id();
         let led = Arc::clone(led);
-        let (responder, response) = oneshot::channel();
+        let (responder, response) = oneshot::channel::<Result<Locks, QueueError>>();
         self.node.tasks.spawn("queue-receive", OnExit::Log, async move {
             let result = proposal.await.and_then(|reply| {
                 let Reply::Received(locked) = reply else { return Err(ControlError::Reply.into()) };
                 let read = Vec::with_capacity(locked.len());
                 let unreadable = Vec::new();
-                Ok(Locks { led, queue, rules, unread: locked.into(), read, unreadable })
+                let skipped = Vec::new();
+                Ok(Locks { led, queue, rules, unread: locked.into(), read, unreadable, skipped })
             });
             // If the caller has left, this drops the locks, which defers their records.
             let _ = responder.send(result);
         });
-        response
+
+        let response = self.node.wait_for_commit(shard, response).await;
+        response.and_then(Result::ok).ok_or(ControlError::LeadershipLost)?
     }
 
-    async fn read(&self, mut locks: Locks) -> Result<Vec<(Delivery, Record)>, QueueError> {
+    async fn read(
+        &self,
+        mut locks: Locks,
+        load_timeout: Duration,
+    ) -> Result<Vec<(Delivery, Record)>, QueueError> {
+        let mut misses = self.read_available(&mut locks).await;
+        if locks.read.is_empty() && misses.error.as_ref().is_some_and(QueueError::is_loading) {
+            let loads = self.wait_for_loads(&locks.led, &misses.cold);
+            let _ = tokio::time::timeout(load_timeout, loads).await;
+
+            locks.unread = std::mem::take(&mut locks.skipped).into();
+            misses = self.read_available(&mut locks).await;
+        }
+
+        match misses.error {
+            Some(error) if locks.read.is_empty() => Err(error),
+            Some(_) | None => Ok(std::mem::take(&mut locks.read)),
+        }
+    }
+
+    async fn wait_for_loads(&self, led: &LedPartition, offsets: &[Offset]) {
+        for &offset in offsets {
+            self.reader.wait_for_load(led.handle.id(), offset).await;
+        }
+    }
+
+    /// Reads the unread records that are in memory or on the disk, and starts loads for some others.
+    async fn read_available(&self, locks: &mut Locks) -> Misses {
         let clock = &self.node.clock;
         let partition = locks.led.handle.id();
+        let released_end = locks.led.handle.released_end();
         let mut read_deadline = None::<Deadline>;
-        let mut first_error = None;
-        // No await follows the first of these, so they need not be in `locks`.
-        let mut skipped = Vec::new();
+        let mut misses = Misses::default();
 
         while let Some(offset) = locks.unread.front().map(|it| it.offset) {
+            let has_too_many_loads = offset < released_end && misses.cold.len() >= LOADS_MAX;
             let batch = match self.reader.cached(partition, offset) {
                 Some(batch) => Ok(batch),
-                None if read_deadline.is_some_and(|read_deadline| read_deadline.is_past(clock)) => {
+                None if has_too_many_loads || read_deadline.is_some_and(|it| it.is_past(clock)) => {
                     // Later records may be cached, and must not wait for scattered old ones.
-                    skipped.extend(locks.unread.pop_front());
+                    locks.skipped.extend(locks.unread.pop_front());
                     continue;
                 }
                 None => {
@@ -219,26 +323,11 @@ impl Queues {
             };
 
             match batch {
-                Ok(batch) => self.read_from_batch(&mut locks, &batch),
-                Err(error) => {
-                    let delivery = locks.unread.pop_front().expect("its offset was just read");
-                    locks.unreadable.push(delivery);
-                    let is_trimmed = matches!(error, QueueError::OffsetOutOfRange { .. });
-                    if first_error.is_none() && !is_trimmed {
-                        first_error = Some(error);
-                    }
-                }
+                Ok(batch) => self.read_from_batch(locks, &batch),
+                Err(error) => misses.add(locks, error),
             }
         }
-
-        locks.settle(&skipped, Verdict::Defer, None);
-        let records = std::mem::take(&mut locks.read);
-        if records.is_empty()
-            && let Some(error) = first_error
-        {
-            return Err(error);
-        }
-        Ok(records)
+        misses
     }
 
     /// Reads the unread records that a batch covers, and acknowledges those that were erased.

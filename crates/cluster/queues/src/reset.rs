@@ -9,7 +9,6 @@ use quipu_types::{Offset, PartitionIndex, QueueId};
 use crate::error::QueueError;
 use crate::led::{LedPartition, stable_log, subject};
 use crate::queues::{CATCH_UP_TIMEOUT, QueueRef, Queues};
-use crate::reader::Reuse;
 use crate::runner::Runner;
 
 impl Queues {
@@ -68,7 +67,7 @@ impl Queues {
         let mut runner = Runner::new(self, &led.handle, count);
         loop {
             let preview = runner.job().preview();
-            let step = Box::pin(runner.catch_up_and_step(|_| Reuse::Unlikely, deadline));
+            let step = Box::pin(runner.step_for_call(deadline));
             let result = deadline.timeout(clock, step).await;
             // After a failure, the preview reports that it is incomplete.
             let Ok(Ok(has_ended)) = result else { return Ok(preview) };

@@ -1,5 +1,6 @@
 //! The calls with which an operator lists unsettled records, and changes some of them.
 
+use futures::future::try_join_all;
 use quipu_delivery::{Delivery, Reply};
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
@@ -11,7 +12,7 @@ use quipu_types::{Offset, PartitionIndex};
 use crate::error::QueueError;
 use crate::led::{LedPartition, stable_log, subject};
 use crate::queues::{QueueRef, Queues};
-use crate::reader::{NO_READ_AHEAD, Reuse};
+use crate::reader::{LOADS_MAX, NO_READ_AHEAD, Reuse};
 use crate::runner::Runner;
 
 #[derive(Debug)]
@@ -94,20 +95,31 @@ impl Queues {
         }
     }
 
-    /// A record that was erased or cannot be decoded is returned empty.
     async fn read_locked(
         &self,
         led: &LedPartition,
         locked: Vec<Delivery>,
     ) -> Result<Vec<(Delivery, Record)>, QueueError> {
         let mut records = Vec::with_capacity(locked.len());
-        for delivery in locked {
-            let offset = delivery.offset;
-            let batch =
-                self.reader.batch(&led.handle, offset, NO_READ_AHEAD, Reuse::Unlikely).await?;
-            records.push((delivery, batch.get(offset).unwrap_or_default()));
+        for deliveries in locked.chunks(LOADS_MAX) {
+            let mut reads = Vec::new();
+            for delivery in deliveries {
+                reads.push(self.read_record(led, delivery.offset));
+            }
+            records.extend(try_join_all(reads).await?);
         }
-        Ok(records)
+        Ok(locked.into_iter().zip(records).collect())
+    }
+
+    /// A record that was erased or cannot be decoded is returned empty.
+    async fn read_record(&self, led: &LedPartition, offset: Offset) -> Result<Record, QueueError> {
+        loop {
+            match self.reader.batch(&led.handle, offset, NO_READ_AHEAD, Reuse::Unlikely).await {
+                Err(QueueError::Loading { .. }) => {}
+                batch => return Ok(batch?.get(offset).unwrap_or_default()),
+            }
+            self.reader.wait_for_load(led.handle.id(), offset).await;
+        }
     }
 }
 

@@ -27,6 +27,8 @@ const PAGE_TIME_MAX: Duration = Duration::from_millis(50);
 /// How long a job waits for an index that is blocked, for example while its database opens. The job
 /// may have its queue's turn, for which records without a delay also wait.
 const INDEX_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a step of a call waits for the archive. The call may have its queue's turn.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// It cannot be used after one of its futures was dropped.
 pub(crate) struct Runner<'a, J> {
@@ -59,14 +61,14 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
         *self.job.expect("no step is in progress")
     }
 
-    /// Runs the job to its end, and waits for the index as long as that takes.
+    /// Runs the job to its end, and waits for the index and the archive as long as that takes.
     pub(crate) async fn finish(mut self) -> Result<J, QueueError> {
         loop {
             match self.step(|_| Reuse::Unlikely).await {
                 Ok(true) => return Ok(self.into_job()),
                 Ok(false) => {}
-                Err(error) if error.is_indexing() => {
-                    self.queues.indexes.wait_for_delays(self.handle, self.needed.clone()).await?;
+                Err(error) if error.is_indexing() || error.is_loading() => {
+                    self.wait_after(&error).await?
                 }
                 Err(error) => return Err(error),
             }
@@ -84,7 +86,7 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
         let clock = &queues.node.clock;
         let page_deadline = Deadline::after(clock, PAGE_TIME_MAX);
         loop {
-            let step = Box::pin(self.catch_up_and_step(|_| Reuse::Unlikely, page_deadline));
+            let step = Box::pin(self.step_for_call(page_deadline));
             let has_ended =
                 deadline.timeout(clock, step).await.map_err(|_| RouteError::NotReady)??;
             let is_spent = self.read_bytes >= PAGE_BYTES || page_deadline.is_past(clock);
@@ -92,6 +94,31 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
                 return Ok(self.into_job());
             }
         }
+    }
+
+    /// Like [`Self::catch_up_and_step`], but also waits briefly for the archive.
+    pub(crate) async fn step_for_call(&mut self, deadline: Deadline) -> Result<bool, QueueError> {
+        let queues = self.queues;
+        let clock = &queues.node.clock;
+        let load_deadline = Deadline::after(clock, LOAD_TIMEOUT);
+        loop {
+            match self.catch_up_and_step(|_| Reuse::Unlikely, deadline).await {
+                Err(error) if error.is_loading() && !load_deadline.is_past(clock) => {
+                    let waited = load_deadline.timeout(clock, self.wait_after(&error)).await;
+                    waited.unwrap_or(Ok(()))?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits for the record or the index that a step has lacked.
+    async fn wait_after(&mut self, error: &QueueError) -> Result<(), IndexError> {
+        if let QueueError::Loading { offset } = *error {
+            self.queues.reader.wait_for_load(self.handle.id(), offset).await;
+            return Ok(());
+        }
+        Box::pin(self.queues.indexes.wait_for_delays(self.handle, self.needed.clone())).await
     }
 
     /// Like [`Self::step`], but indexes until the deadline. On a busy partition, the index is usually
@@ -114,7 +141,8 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
     /// Does a bounded amount of work, and returns whether the job has ended. The job keeps its
     /// progress after an error.
     async fn step(&mut self, reuse: fn(&J) -> Reuse) -> Result<bool, QueueError> {
-        let bytes_max = self.read_bytes.saturating_add(STEP_BYTES);
+        let bytes_before = self.read_bytes;
+        let bytes_max = bytes_before.saturating_add(STEP_BYTES);
         let mut batch = None;
         loop {
             match self.run(batch).await? {
@@ -123,11 +151,15 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
                     let reuse = reuse(self.job());
                     let read =
                         self.queues.reader.batch(self.handle, offset, STEP_BYTES, reuse).await;
-                    if matches!(read, Err(QueueError::OffsetOutOfRange { .. })) {
+                    batch = match read {
                         // The log was trimmed after the job was created.
-                        return Err(RouteError::NotReady.into());
-                    }
-                    batch = Some(read?);
+                        Err(QueueError::OffsetOutOfRange { .. }) => {
+                            return Err(RouteError::NotReady.into());
+                        }
+                        // A page may end here, instead of waiting.
+                        Err(QueueError::Loading { .. }) if self.read_bytes > bytes_before => break,
+                        read => Some(read?),
+                    };
                 }
                 Err(Need::Record(_) | Need::Pause) => break,
                 // The index has accepted the offsets, but does not cover them.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_delivery::Queue;
-use quipu_runtime::run_blocking;
+use quipu_node::ColdReader;
+use quipu_runtime::Deadline;
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
@@ -53,11 +54,13 @@ fn cursors_with_backlog(led: &LedPartition) -> BTreeSet<Offset> {
 /// or in the future, the age counts from now.
 async fn waiting_since(led: &LedPartition, offset: Offset) -> TimestampMs {
     let log = led.handle.clone();
-    let read = move || {
-        let batches = log.read(offset, NO_READ_AHEAD).ok()?;
-        Some(BatchHeader::decode(batches.first()?)?.max_timestamp)
-    };
-    let timestamp = run_blocking(read).await.ok().flatten();
+    let read = move || log.read(offset, NO_READ_AHEAD);
+    let reader = ColdReader::random("stalled queues");
+    let deadline = Deadline::after(&led.node.clock, INTERVAL);
+    let batches = Box::pin(led.node.read(&reader, Some(deadline), read)).await.unwrap_or_default();
+
+    let header = batches.first().and_then(|stored| BatchHeader::decode(stored));
+    let timestamp = header.map(|header| header.max_timestamp);
     let now = led.node.cluster_time();
     timestamp.filter(|time| (1..now.get()).contains(&time.get())).unwrap_or(now)
 }

@@ -42,6 +42,8 @@ struct Obstacles {
     has_cursor_failed: bool,
     /// Offsets that the index does not cover yet.
     unindexed: Option<Range<Offset>>,
+    /// A record that is being loaded from the archive.
+    loading: Option<Offset>,
 }
 
 impl Step<'_> {
@@ -95,7 +97,7 @@ impl Step<'_> {
         let reservation = led.reserve_entries(runner.job().entry_count());
         let Some(command) = runner.into_job().into_command() else {
             drop(turn);
-            self.pause(&mut changes, obstacles.unindexed).await;
+            self.pause(&mut changes, obstacles).await;
             return Ok(None);
         };
         // If the reply is `Stale` or `Full`, the next step starts from the new state.
@@ -138,7 +140,9 @@ impl Step<'_> {
             if let Err(error) = result {
                 self.log(&error);
                 obstacles.has_cursor_failed = runner.job().is_at_cursor();
-                if error.is_indexing() {
+                if let QueueError::Loading { offset } = error {
+                    obstacles.loading = Some(offset);
+                } else if error.is_indexing() || error.is_loading() {
                     obstacles.unindexed = Some(runner.needed.clone());
                 }
             }
@@ -176,7 +180,7 @@ impl Step<'_> {
     /// The value for [`LedPartition::scanned`]. Calls wait for entries that are about to exist, but
     /// not for a source that has found nothing in its time.
     fn scanned(&self, admission: &Admission, obstacles: &Obstacles) -> Option<Offset> {
-        if admission.entry_count() > 0 {
+        if admission.entry_count() > 0 || obstacles.loading.is_some() {
             return None;
         }
         if obstacles.has_cursor_failed {
@@ -200,10 +204,16 @@ impl Step<'_> {
     }
 
     /// Waits after an admission without progress, until one of the sources may do better.
-    async fn pause(&self, changes: &mut Changes, unindexed: Option<Range<Offset>>) {
+    async fn pause(&self, changes: &mut Changes, obstacles: Obstacles) {
+        let Obstacles { unindexed, loading, .. } = obstacles;
         let is_indexed = async {
             let Some(offsets) = unindexed else { return false };
             self.queues.indexes.wait_for_delays(&self.led.handle, offsets).await.is_ok()
+        };
+        let is_loaded = async {
+            let Some(offset) = loading else { return false };
+            self.queues.reader.wait_for_load(self.led.handle.id(), offset).await;
+            true
         };
         let has_changed = async {
             tokio::time::sleep(RETRY_SOON).await;
@@ -212,6 +222,7 @@ impl Step<'_> {
         tokio::select! {
             biased;
             true = is_indexed => {}
+            true = is_loaded => {}
             true = has_changed => {}
             () = tokio::time::sleep(RETRY_LATER) => {}
         }
