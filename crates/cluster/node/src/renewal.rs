@@ -1,8 +1,9 @@
 //! Appends a partition's cancellations again before a trim, so that they outlast it.
 
+use quipu_bucket::Reader;
 use quipu_delivery::{Command, Renewal};
-use quipu_partition::{PartitionHandle, ReadError};
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
+use quipu_runtime::Deadline;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
 
@@ -44,8 +45,8 @@ impl Node {
                 ));
             }
 
-            let reading = run_blocking(move || read(&handle, renewal, skips_damage));
-            let mut renewal = reading.await.map_err(|_| "the node is stopping")??;
+            let mut renewal =
+                Box::pin(self.read_markers(&handle, renewal, skips_damage, deadline)).await?;
             // It may use the reserve of a full disk, but must not prevent the trim that frees it.
             if self.consensus.disk().admit_entries(renewal.bytes()).is_err() {
                 renewal.forget_all();
@@ -60,13 +61,59 @@ impl Node {
             applying.await.map_err(|error| error.to_string())?.ok_or("the partition is moving")?;
         }
     }
+
+    async fn read_markers(
+        &self,
+        handle: &PartitionHandle,
+        mut renewal: Renewal,
+        skips_damage: bool,
+        deadline: Deadline,
+    ) -> Result<Renewal, String> {
+        let log = handle.clone();
+        let unread = renewal.clone();
+        let job = move || read(&log, unread.clone(), skips_damage);
+        let reader = Reader::sequential("renewal");
+
+        match self.read(&reader, Some(deadline), job).await {
+            Ok(result) => result,
+            Err(ReadError::Archive(error @ ArchiveError::Damaged { .. })) if skips_damage => {
+                let end =
+                    self.end_of_damage(handle, renewal.offsets.start, &reader, deadline).await?;
+                tracing::warn!(partition = %handle.id(), %error, "deleting a damaged object, which may have had cancellations");
+                renewal.offsets.end = renewal.offsets.end.min(end);
+                Ok(renewal)
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// The end of the object that has `offset`, or that of the catalog if the damage is there.
+    async fn end_of_damage(
+        &self,
+        handle: &PartitionHandle,
+        offset: Offset,
+        reader: &Reader,
+        deadline: Deadline,
+    ) -> Result<Offset, String> {
+        let log = handle.clone();
+        let find = move || log.archive_entry_at(offset);
+        let end = match self.read(reader, Some(deadline), find).await {
+            Ok(entry) => entry.map(|entry| entry.end),
+            Err(ReadError::Archive(ArchiveError::Damaged { .. })) => {
+                handle.archive().catalog().map(|catalog| catalog.end)
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        end.ok_or_else(|| "the log was trimmed meanwhile".to_owned())
+    }
 }
 
+/// Reads the markers at the start of a renewal's offsets. The inner error is a malformed marker.
 fn read(
     handle: &PartitionHandle,
     mut renewal: Renewal,
     skips_damage: bool,
-) -> Result<Renewal, String> {
+) -> Result<Result<Renewal, String>, ReadError> {
     let mut next = renewal.offsets.start;
     let mut damaged = 0_u64;
     for _ in 0..READS_MAX {
@@ -82,16 +129,20 @@ fn read(
                 next = next.plus(1);
                 continue;
             }
-            Err(error) => return Err(error.to_string()),
+            // The progress is stored before a wait for the archive.
+            Err(ReadError::Cold(_)) if next > renewal.offsets.start => break,
+            Err(error) => return Err(error),
         };
         for stored in batches {
             let header = BatchHeader::decode(&stored).expect("the log has verified it");
             let offset = header.base_offset;
             if header.is_queue_marker() {
                 let payload = ValidatedBatch::parse(stored).ok().and_then(|it| it.queue_payload());
-                payload
-                    .and_then(|payload| renewal.read(offset, header.max_timestamp, &payload).ok())
-                    .ok_or_else(|| format!("the marker at offset {offset} is malformed"))?;
+                let is_valid = payload
+                    .is_some_and(|it| renewal.read(offset, header.max_timestamp, &it).is_ok());
+                if !is_valid {
+                    return Ok(Err(format!("the marker at offset {offset} is malformed")));
+                }
             }
             next = header.end_offset();
         }
@@ -101,5 +152,5 @@ fn read(
         tracing::warn!(partition = %handle.id(), damaged, "deleting damaged offsets, which may have had cancellations");
     }
     renewal.offsets.end = renewal.offsets.end.min(next);
-    Ok(renewal)
+    Ok(Ok(renewal))
 }
