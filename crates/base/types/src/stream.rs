@@ -25,7 +25,7 @@ use crate::record::{BatchBuilder, PushError, Record, RecordHeader, ValidatedBatc
 use crate::{Offset, OperationError, TimestampMs, partition_for_key};
 pub use hold::Hold;
 pub use label::{LABEL_HEADER, Label, Phase};
-pub use labelled::{Labelled, name_of};
+pub use labelled::{Labelled, Origin, name_of};
 pub use list::{Count, Counts, Filter, Found, Holder, Listed, Order, Query};
 
 /// The header with the event's revision, in decimal. Only the leader writes it.

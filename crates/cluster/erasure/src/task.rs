@@ -8,7 +8,7 @@ use quipu_indexes::Kind;
 use quipu_metadata::erasures::{ErasureChange, rounds};
 use quipu_metadata::{COMMIT_TIMEOUT, Command, Image};
 use quipu_node::{Node, Payload, calls};
-use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
+use quipu_runtime::{Deadline, LogLimiter, OnExit};
 use quipu_types::PartitionId;
 use quipu_types::erasure::Erasure;
 
@@ -167,16 +167,13 @@ impl Task {
         for replica in replicas {
             let partition = replica.handle.id();
             let Some(topic) = image.topic_by_id(&partition.topic) else { continue };
-            let Some(range) = erasure.range(partition) else { continue };
 
             let kinds: Vec<Kind> = Kind::of(topic).collect();
             for kind in kinds {
                 self.set_status("updating its indexes");
-                let indexes = Arc::clone(&self.service.env.indexes);
-                let handle = replica.handle.clone();
-                let job = run_blocking(move || indexes.forget_erased(kind, &handle, range));
-                let result = job.await.map_err(|lost| lost.to_string())?;
-                result.map_err(|error| error.to_string())?;
+                let updating =
+                    self.service.env.indexes.forget_erased(kind, &replica.handle, erasure);
+                Box::pin(updating).await.map_err(|error| error.to_string())?;
             }
         }
         Ok(())

@@ -29,7 +29,8 @@ impl Indexes {
     /// calls for the partition wait meanwhile, so a job should read at most a few thousand rows.
     ///
     /// # Errors
-    /// [`IndexError::Indexing`] if one step of indexing is not enough; see [`Self::wait_for_delays`].
+    /// [`IndexError::Indexing`] if one step of indexing is not enough, and [`IndexError::Cold`] if
+    /// that step needs the archive; see [`Self::wait_for_delays`].
     pub async fn delays<T: Send + 'static>(
         self: &Arc<Self>,
         handle: &PartitionHandle,
@@ -37,8 +38,18 @@ impl Indexes {
         job: impl FnOnce(&DelayRows<'_>) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let copy = handle.clone();
-        let job = move |indexes: &Self| indexes.read_delays(&copy, &needed, job);
-        self.run_job(Kind::Delays, handle.id(), job).await
+        let offsets = needed.clone();
+        let job = move |indexes: &Self| indexes.read_delays(&copy, &offsets, job);
+        let result = self.run_job(Kind::Delays, handle.id(), job).await;
+
+        let id = (Kind::Delays, handle.id());
+        if matches!(result, Err(IndexError::Cold { .. })) {
+            // The indexer may not need these offsets.
+            let copy = handle.clone();
+            let step = move |indexes: &Self| indexes.read_delays(&copy, &needed, |_| Ok(()));
+            self.start_cold_step(id, step);
+        }
+        result.map_err(|error| self.explain(id, error))
     }
 
     /// Like [`Self::delays`], for one page of a census. The pages of all partitions take turns, and
@@ -68,15 +79,19 @@ impl Indexes {
         // The first step is usually the only one, and does not wait for rebuilds.
         let mut result = self.delays(handle, needed.clone(), |_| Ok(())).await;
         let mut last_lag = None;
-        while let Err(IndexError::Indexing { lag }) = result {
-            if last_lag.replace(lag) == Some(lag) {
-                // Too many markers are behind an open transaction.
+        loop {
+            let is_blocked = match result {
+                // The lag stays if too many markers are behind an open transaction.
+                Err(IndexError::Indexing { lag }) => last_lag.replace(lag) == Some(lag),
+                Err(IndexError::Cold { .. }) => true,
+                ended => return ended,
+            };
+            if is_blocked {
                 tokio::time::sleep(RETRY_SOON).await;
             }
             let _turn = self.rebuilds.acquire().await;
             result = self.delays(handle, needed.clone(), |_| Ok(())).await;
         }
-        result
     }
 
     fn read_delays<T>(

@@ -2,7 +2,8 @@
 
 use quipu_kv::KvError;
 use quipu_node::error::{RETRY_LATER, RouteError};
-use quipu_partition::ReadError;
+use quipu_partition::archive::Miss;
+use quipu_partition::{ArchiveError, ReadError};
 use quipu_types::{Offset, OperationError};
 
 pub(crate) type Result<T, E = IndexError> = std::result::Result<T, E>;
@@ -25,6 +26,16 @@ pub enum IndexError {
     #[error("reading offset {offset} failed: {reason}")]
     #[op(Internal, retry = RETRY_LATER, offset)]
     Io { offset: Offset, reason: String },
+    #[error("the partition is being indexed from the archive")]
+    #[op(PartitionNotReady, retry = RETRY_LATER)]
+    Cold { miss: Box<Miss> },
+    #[error("{reason}")]
+    #[op(ArchiveUnavailable, retry = RETRY_LATER)]
+    ArchiveUnavailable { reason: String },
+    /// Unlike [`Self::Corrupt`], it starts no repair.
+    #[error("{reason}")]
+    #[op(DataCorrupt, retry = RETRY_LATER)]
+    ArchiveDamaged { reason: String },
 }
 
 impl IndexError {
@@ -35,6 +46,11 @@ impl IndexError {
             ReadError::Closed | ReadError::OffsetOutOfRange { .. } => RouteError::NotReady.into(),
             ReadError::Corrupt(_) => Self::Corrupt { offset, reason },
             ReadError::Io(_) => Self::Io { offset, reason },
+            ReadError::Cold(miss) => Self::Cold { miss: Box::new(miss.clone()) },
+            ReadError::Archive(ArchiveError::Unavailable { .. }) => {
+                Self::ArchiveUnavailable { reason }
+            }
+            ReadError::Archive(ArchiveError::Damaged { .. }) => Self::ArchiveDamaged { reason },
         }
     }
 

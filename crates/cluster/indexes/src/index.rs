@@ -1,15 +1,17 @@
 //! The rows of one kind in one partition, and how they follow its log. All calls block.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_kv::{Change, IndexTable, WriteBatch};
 use quipu_partition::PartitionHandle;
+use quipu_partition::archive::Location;
 use quipu_types::{Offset, PartitionId, Progress};
 use tokio::sync::watch;
 
 use crate::delays::unstable::UnstableMarkers;
-use crate::error::Result;
+use crate::error::{IndexError, Result};
 use crate::kind::Kind;
 use crate::row::{self, Coverage, Row};
 use crate::streams::labels::{self, CLOSED, OPEN, TALLY};
@@ -39,6 +41,8 @@ pub(crate) struct Index {
     log: Progress,
     /// The range of the log that should be indexed, as of the last step.
     wanted: Range<Offset>,
+    /// Where a new back-fill starts: at the local start, unless archived records are wanted.
+    backfill_start: Offset,
     /// What a back-fill in progress has indexed below `coverage`. A restart repeats it.
     backfilled: Option<Range<Offset>>,
     /// The key at which the deletion of rows below the log start continues, if one is in progress.
@@ -56,6 +60,7 @@ impl Index {
             verified: None,
             log: Progress::default(),
             wanted: Offset::ZERO..Offset::ZERO,
+            backfill_start: Offset::ZERO,
             backfilled: None,
             next_prune_key: None,
             unstable: UnstableMarkers::default(),
@@ -71,7 +76,9 @@ impl Index {
         if self.verified.is_none() {
             return Ok(0);
         }
-        self.step_toward(handle, &self.wanted.clone())
+        let lag = self.step_toward(handle, &self.wanted.clone())?;
+        self.note_archive(handle)?;
+        Ok(lag)
     }
 
     /// Like [`Self::step`] on a leader, but only for the records in `needed`.
@@ -90,6 +97,7 @@ impl Index {
         self.log = handle.progress();
         let end = self.kind.end(handle).max(self.log_start());
         self.wanted = start.clamp(self.log_start(), end)..end;
+        self.backfill_start = handle.local_start().min(self.wanted.start);
 
         self.verify(handle, role)?;
         // Labels are folded in the order of the log, so they allow no back-fill.
@@ -144,18 +152,17 @@ impl Index {
         offset.max(self.log_start()) < self.covered().start
     }
 
-    /// A back-fill starts at the log start, and starts again if a trim overtakes it.
+    /// A back-fill starts again if a trim overtakes it.
     fn backfilled(&self) -> Range<Offset> {
-        let log_start = self.log_start();
         match &self.backfilled {
-            Some(done) if done.end >= log_start => done.clone(),
-            Some(_) | None => log_start..log_start,
+            Some(done) if done.end >= self.log_start() => done.clone(),
+            Some(_) | None => self.backfill_start..self.backfill_start,
         }
     }
 
     /// Discards the rows if they are those of another log: `quipu recover` and a relaxed
     /// `journal.flush` can assign offsets again. `verified` is `None` afterwards if that cannot be
-    /// decided yet.
+    /// decided yet, because the log is behind or the last indexed batch must be loaded.
     fn verify(&mut self, handle: &PartitionHandle, role: Role) -> Result<()> {
         let copy = handle.watch();
         if self.verified.as_ref().is_some_and(|it| it.same_channel(&copy)) {
@@ -167,12 +174,13 @@ impl Index {
         self.backfilled = None;
         self.next_prune_key = None;
         self.coverage = self.get(&self.kind.keys().coverage(self.id))?;
-        if let Some(Coverage { end, checksum, .. }) = self.coverage {
+        if let Some(coverage) = self.coverage {
+            let end = coverage.end;
             let is_behind = self.wanted.end < end;
             if is_behind && role == Role::Follower {
                 return Ok(());
             }
-            if is_behind || handle.checksum_before(end) != Some(checksum) {
+            if is_behind || !has_last_batch(handle, coverage)? {
                 tracing::info!(partition = %self.id, kind = ?self.kind, %end, "the log lacks the last indexed batch; indexing it again");
                 self.clear()?;
             }
@@ -180,6 +188,16 @@ impl Index {
 
         self.verified = Some(copy);
         Ok(())
+    }
+
+    /// Keeps [`Coverage::archived_in`] current.
+    fn note_archive(&mut self, handle: &PartitionHandle) -> Result<()> {
+        let Some(coverage) = self.coverage else { return Ok(()) };
+        let archived_in = archived_in(handle, coverage.end);
+        if archived_in == coverage.archived_in {
+            return Ok(());
+        }
+        self.write(WriteBatch::new(), Some(Coverage { archived_in, ..coverage }))
     }
 
     fn extend(&mut self, handle: &PartitionHandle) -> Result<()> {
@@ -193,7 +211,9 @@ impl Index {
 
         let start = self.coverage.map_or(from, |it| it.start);
         labels::fold(&self.table, handle, start, &derived.events, &mut rows)?;
-        self.write(rows, Some(Coverage { start, end: derived.end, checksum: derived.checksum }))?;
+        let coverage =
+            Coverage { start, end: derived.end, checksum: derived.checksum, archived_in: None };
+        self.write(rows, Some(coverage))?;
         self.unstable.drop_below(derived.end);
         Ok(())
     }
@@ -320,4 +340,24 @@ impl Index {
     pub(crate) fn get<T: Row>(&self, key: &[u8]) -> Result<Option<T>> {
         self.table.get(key)?.as_deref().map(row::decode).transpose()
     }
+}
+
+/// Whether the log has the batch with which a coverage ends.
+fn has_last_batch(handle: &PartitionHandle, coverage: Coverage) -> Result<bool> {
+    let end = coverage.end;
+    if coverage.archived_in.is_some() && coverage.archived_in == archived_in(handle, end) {
+        return Ok(true);
+    }
+    let checksum = handle.checksum_before(end).map_err(|error| IndexError::of_log(end, &error))?;
+    Ok(checksum == Some(coverage.checksum))
+}
+
+/// The start of the digest of the object or the catalog that has the offset before `end`.
+fn archived_in(handle: &PartitionHandle, end: Offset) -> Option<NonZeroU64> {
+    let last = Offset::new(end.get().checked_sub(1)?);
+    let digest = match handle.archive().locate(last)? {
+        Location::Object(entry) => entry.digest,
+        Location::Catalog(catalog) => catalog.digest,
+    };
+    NonZeroU64::new(u64::from_be_bytes(*digest.first_chunk()?))
 }

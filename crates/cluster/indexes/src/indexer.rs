@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{CONFIRM_INDEXED, Image};
-use quipu_node::Payload;
+use quipu_node::error::RouteError;
+use quipu_node::{Node, Payload};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_shard::Shard;
@@ -18,7 +19,7 @@ use crate::error::IndexError;
 use crate::index::Role;
 use crate::indexes::Indexes;
 use crate::kind::{IndexId, Kind};
-use crate::metrics;
+use crate::{handover, metrics};
 
 /// The pause after a pass that left nothing to do. It lets a follower index many appends at once.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -52,6 +53,7 @@ impl Indexes {
             log: LogLimiter::default(),
         };
         node.tasks.spawn("indexer", OnExit::StopNode, indexer.run());
+        node.tasks.spawn("index-handover", OnExit::StopNode, handover::run(Arc::clone(self)));
     }
 
     fn is_indexed(&self, shard: ShardId) -> bool {
@@ -97,7 +99,8 @@ impl Indexer {
             };
             self = indexer;
             if !has_more {
-                tokio::time::sleep(PAUSE).await;
+                let loaded = self.indexes.cold_steps.succeeded.notified();
+                let _ = tokio::time::timeout(PAUSE, loaded).await;
             }
         }
     }
@@ -132,18 +135,24 @@ impl Indexer {
                 continue;
             }
 
+            let mut known_lag = 0;
             let result = database.with(kind, id, |index| {
                 let step_result = index.step(handle, role_of(shard, handle));
                 // The lag counts even if the step has failed.
-                total_lag += index.lag();
+                known_lag = index.lag();
                 let lag = step_result?;
                 if lag > 0 {
                     has_more = true;
                 } else {
                     has_more |= index.prune(handle)?;
                 }
-                if lag > kind.lag_max() { Err(IndexError::Indexing { lag }) } else { Ok(()) }
+
+                let needs_archive = index.end() < handle.released_end();
+                let lag_max = if needs_archive { 0 } else { kind.lag_max() };
+                if lag > lag_max { Err(IndexError::Indexing { lag }) } else { Ok(()) }
             });
+            let result = result.map_err(|error| self.load_if_cold((kind, id), error, known_lag));
+            total_lag += known_lag;
 
             match &result {
                 // The partition was just closed or trimmed, which the next pass sees.
@@ -160,6 +169,16 @@ impl Indexer {
         health.lock().retain(|(other, id), _| *other != kind || copies.contains_key(id));
         metrics::set_lag(kind, total_lag);
         has_more
+    }
+
+    /// Continues a step that needs the archive in the background. Returns the error to report.
+    fn load_if_cold(&self, id: IndexId, error: IndexError, lag: u64) -> IndexError {
+        if matches!(error, IndexError::Cold { .. }) {
+            self.indexes.start_cold_step(id, move |indexes| step_current_copy(indexes, id));
+        }
+
+        let error = self.indexes.explain(id, error);
+        if matches!(error, IndexError::Cold { .. }) { IndexError::Indexing { lag } } else { error }
     }
 
     fn maintain(&mut self, has_copies: bool) -> Result<(), IndexError> {
@@ -203,6 +222,14 @@ impl Indexer {
     }
 }
 
+/// The copy may have been replaced during a load, and an outdated one would discard the rows.
+fn step_current_copy(indexes: &Indexes, (kind, id): IndexId) -> Result<(), IndexError> {
+    let node = &indexes.node;
+    let (shard, handle) = local_copy(node, &node.image(), id).ok_or(RouteError::NotReady)?;
+    indexes.database.with(kind, id, |index| index.step(&handle, role_of(&shard, &handle)))?;
+    Ok(())
+}
+
 /// A copy that its shard does not serve, such as one that is still arriving, counts as a follower.
 pub(crate) fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
     let is_leader = shard.is_ready_leader()
@@ -229,8 +256,7 @@ fn indexes_in_use(indexes: &Indexes) -> BTreeSet<IndexId> {
     in_use
 }
 
-/// The partitions on this node that can have rows of a kind. Of the two copies of a moving
-/// partition, it prefers an open one, and then the longer one.
+/// The partitions on this node that can have rows of a kind.
 fn local_copies(indexes: &Indexes, kind: Kind) -> Copies {
     // The census of a topic without queues requests an index, which is kept from then on.
     let mut used: BTreeSet<IndexId> = indexes.health.lock().keys().copied().collect();
@@ -245,22 +271,27 @@ fn local_copies(indexes: &Indexes, kind: Kind) -> Copies {
         if !kind.applies_to(topic) && !used_topics.contains(&topic.id) {
             continue;
         }
-        for (id, current_shard) in topic.placed() {
-            let target_shard = topic.moves.get(&id.index).map(|moving| moving.to);
-            let best = [target_shard, Some(current_shard)]
-                .into_iter()
-                .flatten()
-                .filter_map(|shard_id| node.shards.get(shard_id))
-                .filter_map(|shard| Some((shard.hosted_partition(id)?, shard)))
-                .max_by_key(|(copy, _)| {
-                    (copy.ownership.is_open(), copy.handle.progress().high_watermark())
-                });
-            if let Some((copy, shard)) = best
-                && (kind.applies_to(topic) || kind.start(&copy.handle).is_some())
+        for (id, _) in topic.placed() {
+            if let Some((shard, handle)) = local_copy(node, &image, id)
+                && (kind.applies_to(topic) || kind.start(&handle).is_some())
             {
-                copies.insert(id, (shard, copy.handle));
+                copies.insert(id, (shard, handle));
             }
         }
     }
     copies
+}
+
+/// Of the two copies of a moving partition, it prefers an open one, and then the longer one.
+fn local_copy(node: &Node, image: &Image, id: PartitionId) -> Option<(Shard, PartitionHandle)> {
+    let target_shard = image.move_of(id).map(|moving| moving.to);
+    let (copy, shard) = [target_shard, image.shard_of(id)]
+        .into_iter()
+        .flatten()
+        .filter_map(|shard_id| node.shards.get(shard_id))
+        .filter_map(|shard| Some((shard.hosted_partition(id)?, shard)))
+        .max_by_key(|(copy, _)| {
+            (copy.ownership.is_open(), copy.handle.progress().high_watermark())
+        })?;
+    Some((shard, copy.handle))
 }

@@ -11,6 +11,7 @@ use quipu_runtime::run_blocking;
 use quipu_types::{Offset, PartitionId};
 use tokio::sync::Semaphore;
 
+use crate::cold::ColdSteps;
 use crate::database::Database;
 use crate::error::{IndexError, Result};
 use crate::kind::{IndexId, Kind};
@@ -39,6 +40,7 @@ pub struct Indexes {
     threads: Arc<Semaphore>,
     lookups: Mutex<BTreeMap<IndexId, Weak<Lookups>>>,
     pub(crate) rebuilds: Semaphore,
+    pub(crate) cold_steps: ColdSteps,
     pub(crate) census_pacer: Pacer,
     repair: OnceLock<Repair>,
 }
@@ -55,6 +57,7 @@ impl Indexes {
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
             lookups: Mutex::default(),
             rebuilds: Semaphore::new(REBUILDS_MAX),
+            cold_steps: ColdSteps::new(),
             census_pacer: Pacer::new(node.clock.clone()),
             repair: OnceLock::new(),
         })

@@ -1,5 +1,6 @@
 //! The keys and values that all kinds share. Byte tables: `docs/formats/indexes.md`.
 
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -27,6 +28,9 @@ pub struct Coverage {
     pub(crate) end: Offset,
     /// The checksum of the last batch, by which the index recognises its log.
     pub(crate) checksum: u32,
+    /// Identifies the object or the catalog that has the last batch, if that is archived. By this,
+    /// the index recognises its log without a request to the bucket.
+    pub(crate) archived_in: Option<NonZeroU64>,
 }
 
 impl Row for Coverage {
@@ -35,14 +39,21 @@ impl Row for Coverage {
         bytes.put_u64(self.start.get());
         bytes.put_u64(self.end.get());
         bytes.put_u32(self.checksum);
+        if let Some(archived_in) = self.archived_in {
+            bytes.put_u64(archived_in.get());
+        }
         bytes.freeze()
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let start = Offset::new(bytes.try_get_u64().ok()?);
         let end = Offset::new(bytes.try_get_u64().ok()?);
-        let checksum = u32::from_be_bytes(bytes.try_into().ok()?);
-        (start <= end).then_some(Self { start, end, checksum })
+        let checksum = bytes.try_get_u32().ok()?;
+        let archived_in = match bytes {
+            [] => None,
+            rest => Some(NonZeroU64::new(u64::from_be_bytes(rest.try_into().ok()?))?),
+        };
+        (start <= end).then_some(Self { start, end, checksum, archived_in })
     }
 }
 

@@ -25,13 +25,14 @@ impl Indexes {
         route: &Route,
         find: impl FnOnce(&StreamRows<'_>, PartitionHandle) -> Result<T>,
     ) -> Result<T> {
-        self.database.with(Kind::Streams, route.partition, |index| {
+        let result = self.database.with(Kind::Streams, route.partition, |index| {
             let handle = route.find(&self.node.led_shard(route.shard)?)?;
             match index.step(&handle, Role::Leader)? {
                 0 => find(&StreamRows(index), handle),
                 lag => Err(IndexError::Indexing { lag }),
             }
-        })
+        });
+        result.map_err(|error| self.explain((Kind::Streams, route.partition), error))
     }
 }
 

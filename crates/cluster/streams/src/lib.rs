@@ -8,6 +8,7 @@
 //! - Start reading at [`Streams::decide`].
 
 mod census;
+mod cold;
 mod decide;
 mod error;
 mod floor;

@@ -1,9 +1,9 @@
-//! Reads a stream in two steps, so that the caller holds no memory for the response while it waits
-//! for a quorum or for the index.
+//! Reads a stream in steps, so that the caller holds no memory for the response while it waits
+//! for a quorum, the index or the archive.
 
 use std::sync::Arc;
 
-use quipu_indexes::{StreamRows, read_batches};
+use quipu_indexes::{IndexError, StreamRows, read_batches};
 use quipu_node::Route;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
@@ -11,11 +11,9 @@ use quipu_types::Offset;
 use quipu_types::record::{IndexedRecords, Record, RecordHeader};
 use quipu_types::stream::{Entry, Page, StreamError};
 
+use crate::cold::{ONE_BATCH, leading_cold};
 use crate::error::StreamsError;
 use crate::streams::Streams;
-
-/// With this limit, a read returns only the batch that contains the offset.
-const ONE_BATCH: usize = 0;
 
 /// The events that a read returns, before they are loaded.
 #[derive(Debug)]
@@ -37,6 +35,11 @@ impl Located {
     #[must_use]
     pub fn event_count(&self) -> usize {
         self.events.len()
+    }
+
+    fn offsets_to_preload(&self) -> Vec<Offset> {
+        let offsets = self.events.iter().map(|(_, offset)| *offset);
+        leading_cold(offsets, self.handle.released_end())
     }
 }
 
@@ -69,18 +72,29 @@ impl Streams {
         self.look_up(route, deadline, find).await
     }
 
-    /// Loads the events that fit into `bytes_max`, and at least one. Also returns their size.
+    /// Waits for the archive, if the first event is only there.
+    pub async fn preload_events(
+        &self,
+        located: &Located,
+        principal: &str,
+        deadline: Deadline,
+    ) -> Result<(), StreamsError> {
+        self.preload(&located.handle, located.offsets_to_preload(), principal, deadline).await
+    }
+
+    /// Loads events up to `bytes_max` or a cold one, and at least one. Also returns their size.
     pub async fn load(
         self: &Arc<Self>,
         located: Located,
         bytes_max: usize,
+        principal: &str,
         deadline: Deadline,
     ) -> Result<(Page, usize), StreamsError> {
         // Without events, the log is not read, so no job is needed.
         if located.events.is_empty() {
             return self.read_log(&located, bytes_max);
         }
-        self.run_job(located.handle.id(), deadline, move |streams| {
+        self.run_read(located.handle.id(), principal, deadline, move |streams| {
             streams.read_log(&located, bytes_max)
         })
         .await
@@ -92,7 +106,10 @@ impl Streams {
         let mut batch = None::<IndexedRecords>;
         for &(revision, offset) in &located.events {
             if batch.as_ref().is_none_or(|records| !records.offsets().contains(&offset)) {
-                let stored = read_batches(&located.handle, offset, ONE_BATCH)?.next();
+                let stored = match read_batches(&located.handle, offset, ONE_BATCH) {
+                    Err(IndexError::Cold { .. }) if !events.is_empty() => break,
+                    result => result?.next(),
+                };
                 batch = stored.map(|(header, section)| IndexedRecords::new(header, section));
             }
             // The event was erased. Its row still exists, because an erasure changes the log before

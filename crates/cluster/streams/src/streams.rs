@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_indexes::{IndexError, Indexes, Kind, StreamRows};
+use quipu_node::error::RETRY_SOON;
 use quipu_node::{Node, Route};
 use quipu_partition::{PartitionHandle, Slot};
 use quipu_runtime::Deadline;
@@ -148,6 +149,10 @@ impl Streams {
             let running = self.indexes.run_lookup(Kind::Streams, partition, job);
             match deadline.timeout(clock, running).await.map_err(|_| StreamsError::Deadline)? {
                 Err(IndexError::Indexing { .. }) if !wait.is_past(clock) => {}
+                // The indexer loads the records.
+                Err(IndexError::Cold { .. }) if !wait.is_past(clock) => {
+                    tokio::time::sleep(RETRY_SOON).await;
+                }
                 result => return result?,
             }
         }
@@ -171,7 +176,7 @@ impl Streams {
 }
 
 /// Makes an error of the index the outer one, because [`Indexes`] must see it to repair its cause.
-fn split_index_error<T>(
+pub(crate) fn split_index_error<T>(
     result: Result<T, StreamsError>,
 ) -> Result<Result<T, StreamsError>, IndexError> {
     match result {

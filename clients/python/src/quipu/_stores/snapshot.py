@@ -56,9 +56,7 @@ async def find_snapshot(stream: Stream, tag: str | None) -> Snapshot | None:
     records, _ = await snapshots_of(stream).read("last")
     found = last_with_tag(records, tag)
     if records and not found:
-        first = max(1, records[0]["revision"] - SEARCHED_MAX)
-        records, _ = await snapshots_of(stream).read(first, SEARCHED_MAX)
-        found = last_with_tag(records, tag)
+        found = await search_before(snapshots_of(stream), records[0]["revision"], tag)
     if not found:
         return None
 
@@ -66,6 +64,18 @@ async def find_snapshot(stream: Stream, tag: str | None) -> Snapshot | None:
     if last is None or last.id != found.event_id:
         return None
     return Snapshot(found.state, found.revision, found.tag)
+
+
+async def search_before(snapshots: Stream, end: int, tag: str | None) -> Stored | None:
+    """The last match among the snapshots just before the revision `end`. They can take several pages."""
+    found: Stored | None = None
+    first = max(1, end - SEARCHED_MAX)
+    has_more = True
+    while has_more and first < end:
+        records, has_more = await snapshots.read(first, end - first)
+        found = last_with_tag(records, tag) or found
+        first += len(records)
+    return found
 
 
 def last_with_tag(records: list[dict[str, Any]], tag: str | None) -> Stored | None:

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
 use maud::{Markup, html};
+use quipu_client::stream::Streams;
 use quipu_client::{Error, ErrorCode, Record};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::filter::{Content, Filter};
 use quipu_insight::json::Json;
 use quipu_insight::summary::Summary;
 use quipu_insight::{flows, scan, text};
+use quipu_types::limits::STREAM_READ_BYTES_MAX;
 
 use super::record::value_tree;
 use crate::actions::SNAPSHOTS_SUFFIX;
@@ -153,8 +155,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
 
     let mut from =
         viewer.get("from")?.unwrap_or_else(|| head.saturating_sub(count - 1)).clamp(1, head);
-    let events_max = u32::try_from(ROWS).expect("a page has few rows");
-    let read = |from| streams.read(store, &name, from, events_max);
+    let read = |from| Box::pin(read_rows(&streams, store, &name, from));
     let mut page = read(from).await;
     // If the events were removed, the error has the first retained revision.
     let first_retained = match &page {
@@ -166,7 +167,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
         page = read(first).await;
     }
 
-    let events = page?.events;
+    let events = page?;
     let url = Url::stream(store, &name);
     let last = events.last().and_then(Record::revision).unwrap_or(head);
     let schemas = viewer.session.decoder.resolve(&events).await;
@@ -206,6 +207,32 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::page(&name, Refresh::Never, body)
+}
+
+/// The events of a page, from the revision `from` on. A read of archived events returns only a few.
+async fn read_rows(
+    streams: &Streams,
+    store: &str,
+    stream: &str,
+    from: u64,
+) -> quipu_client::Result<Vec<Record>> {
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut next = Some(from);
+    while let Some(revision) = next
+        && events.len() < ROWS
+        && bytes < STREAM_READ_BYTES_MAX / 2
+    {
+        let missing = u32::try_from(ROWS - events.len()).expect("a page has few rows");
+        let page = streams.read(store, stream, revision, missing).await?;
+        next = page.next_revision();
+
+        for record in page.events {
+            bytes += record.value.as_ref().map_or(0, |value| value.len());
+            events.push(record);
+        }
+    }
+    Ok(events)
 }
 
 fn event(content: &Content<'_>) -> Markup {

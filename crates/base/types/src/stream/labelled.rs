@@ -27,18 +27,35 @@ pub struct Labelled {
     pub tenant_hash: u128,
 }
 
-impl Labelled {
-    /// The stream with this first event, before it [follows](Self::follow) its first label.
+/// What a [`Labelled`] stream keeps of its first event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// See [`Labelled::created_at`].
+    pub created_at: TimestampMs,
+    /// See [`Labelled::tenant_hash`].
+    pub tenant_hash: u128,
+}
+
+impl Origin {
+    /// The origin of the stream with this first event.
     #[must_use]
-    pub fn new(first_offset: Offset, first: &Record) -> Self {
+    pub fn of(first: &Record) -> Self {
+        Self { created_at: first.timestamp, tenant_hash: tenant_of(first).map_or(0, tenant_hash) }
+    }
+}
+
+impl Labelled {
+    /// The stream with this origin, before it [follows](Self::follow) its first label.
+    #[must_use]
+    pub fn new(first_offset: Offset, origin: Origin) -> Self {
         Self {
             label: Label { phase: Phase::Open, due: None, text: String::new() },
             head: 0,
             first_offset,
-            created_at: first.timestamp,
-            updated_at: first.timestamp,
-            open_until: first.timestamp,
-            tenant_hash: tenant_of(first).map_or(0, tenant_hash),
+            created_at: origin.created_at,
+            updated_at: origin.created_at,
+            open_until: origin.created_at,
+            tenant_hash: origin.tenant_hash,
         }
     }
 
@@ -69,7 +86,7 @@ impl Labelled {
         if !has_label || Entry::of(first)?.head.revision != 1 {
             return None;
         }
-        let new = Self::new(*first_offset, first);
+        let new = Self::new(*first_offset, Origin::of(first));
         events.iter().try_fold(new, |stream, (_, event)| stream.follow(event))
     }
 }

@@ -51,7 +51,7 @@ pub(crate) fn derive(
         events: Vec::new(),
         rows: rows.into_iter().map(to_stored).collect(),
         end: last.end_offset(),
-        checksum: stored_checksum(handle, &last),
+        checksum: stored_checksum(handle, &last)?,
     })
 }
 
@@ -73,9 +73,11 @@ pub(crate) fn decompress(header: &BatchHeader, stream: &Bytes) -> Bytes {
 }
 
 /// A committed read replaces an aborted batch with an empty one, whose checksum differs.
-fn stored_checksum(handle: &PartitionHandle, header: &BatchHeader) -> u32 {
+fn stored_checksum(handle: &PartitionHandle, header: &BatchHeader) -> Result<u32> {
     if !header.is_empty() {
-        return header.crc;
+        return Ok(header.crc);
     }
-    handle.checksum_before(header.end_offset()).unwrap_or(header.crc)
+    let end = header.end_offset();
+    let stored = handle.checksum_before(end).map_err(|error| IndexError::of_log(end, &error))?;
+    Ok(stored.unwrap_or(header.crc))
 }

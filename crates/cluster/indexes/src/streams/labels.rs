@@ -7,10 +7,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_kv::{Change, IndexTable, WriteBatch};
 use quipu_partition::PartitionHandle;
 use quipu_types::record::Record;
-use quipu_types::stream::{Entry, Label, Labelled};
+use quipu_types::stream::{Entry, Label, Labelled, Origin};
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
-use super::rows::{EventRow, hash, read_event, revision_key};
+use super::rows::{EventRow, hash, revision_key};
 use crate::error::{IndexError, Result};
 use crate::row::{self, Keys, Row};
 
@@ -166,9 +166,15 @@ impl<'a> Fold<'a> {
 
     fn new_stream(&self, name: &[u8], first_offset: Offset) -> Result<Option<Labelled>> {
         if let Some((_, first)) = self.firsts.get(name) {
-            return Ok(Some(Labelled::new(first_offset, first)));
+            return Ok(Some(Labelled::new(first_offset, Origin::of(first))));
         }
-        Ok(read_event(self.handle, first_offset)?.map(|first| Labelled::new(first_offset, &first)))
+        if first_offset < self.handle.progress().log_start() {
+            return Ok(None);
+        }
+
+        let first = self.get::<EventRow>(&revision_key(self.handle.id(), name, 1))?;
+        let origin = first.and_then(|row| row.origin).ok_or_else(IndexError::malformed_row)?;
+        Ok(Some(Labelled::new(first_offset, origin)))
     }
 
     fn take(&mut self, first_offset: Offset) -> Result<Option<Labelled>> {

@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, Record, RecordsIter};
-use quipu_types::stream::{Entry, Head, request};
-use quipu_types::{Offset, PartitionId};
+use quipu_types::stream::{Entry, Head, Origin, request};
+use quipu_types::{Offset, PartitionId, TimestampMs};
 use sha2::{Digest, Sha256};
 
 use crate::error::{IndexError, Result};
@@ -24,6 +24,9 @@ const HASH_BYTES: usize = 16;
 pub struct EventRow {
     pub(crate) offset: Offset,
     pub(crate) head: Head,
+    /// Set in the row of revision 1. A later label thus needs no read of that event, during which
+    /// all appends to the partition might have to wait for the archive.
+    pub(crate) origin: Option<Origin>,
 }
 
 impl Row for EventRow {
@@ -32,18 +35,29 @@ impl Row for EventRow {
         bytes.put_u64(self.offset.get());
         bytes.put_u64(self.head.revision);
         bytes.put_u8(self.head.is_deleted.into());
+        if let Some(origin) = self.origin {
+            bytes.put_i64(origin.created_at.get());
+            bytes.put_u128(origin.tenant_hash);
+        }
         bytes.freeze()
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let offset = Offset::new(bytes.try_get_u64().ok()?);
         let revision = bytes.try_get_u64().ok()?;
-        let is_deleted = match bytes {
-            [0] => false,
-            [1] => true,
+        let is_deleted = match bytes.try_get_u8().ok()? {
+            0 => false,
+            1 => true,
             _ => return None,
         };
-        Some(Self { offset, head: Head { revision, is_deleted } })
+
+        let mut origin = None;
+        if !bytes.is_empty() {
+            let created_at = TimestampMs::new(bytes.try_get_i64().ok()?);
+            let tenant_hash = u128::from_be_bytes(bytes.try_into().ok()?);
+            origin = Some(Origin { created_at, tenant_hash });
+        }
+        Some(Self { offset, head: Head { revision, is_deleted }, origin })
     }
 }
 
@@ -90,8 +104,13 @@ pub(crate) fn derive(
         }
         for (offset, record) in RecordsIter::new(header, section).flatten() {
             let Some(Entry { stream, id, head }) = Entry::of(&record) else { break };
-            let value = EventRow { offset, head }.encode();
-            derived.rows.push((revision_key(partition, stream, head.revision), value.clone()));
+            let value = EventRow { offset, head, origin: None }.encode();
+            let revision_value = match head.revision {
+                1 => EventRow { offset, head, origin: Some(Origin::of(&record)) }.encode(),
+                _ => value.clone(),
+            };
+            derived.rows.push((revision_key(partition, stream, head.revision), revision_value));
+
             if let Some(request) = request::Stored::of(&record) {
                 let used = AllowanceRow { offset, used_units: request.used_units }.encode();
                 derived.rows.push((allowance_key(partition, stream, &request.allowance), used));

@@ -23,7 +23,8 @@ impl Caller {
         let broker = self.broker();
         self.require_topic(Action::Subscribe, partition.topic).await?;
         let route = broker.streams().route_to_store(partition, deadline).await?;
-        let matches = broker.streams().search(&route, query, deadline).await?;
+        let principal = self.principal().as_str();
+        let matches = broker.streams().search(&route, query, principal, deadline).await?;
 
         let reserved_bytes = STREAM_READ_BYTES_MAX.max(route.topic.config.max_batch_bytes);
         let mut permit = FetchPermit::default();
@@ -35,7 +36,7 @@ impl Caller {
         };
 
         let bytes_max = self.fetch_bytes_max(STREAM_READ_BYTES_MAX.min(bytes_max));
-        let (found, bytes) = broker.streams().name(matches, bytes_max, deadline).await?;
+        let (found, bytes) = broker.streams().name(matches, bytes_max, principal, deadline).await?;
         if let Some(permits) = permits {
             permit.grow(permits, bytes.min(reserved_bytes));
         }

@@ -105,7 +105,9 @@ impl Caller {
         let &ReadStream { partition, ref stream, from, max } = request;
         self.require_topic(Action::Subscribe, partition.topic).await?;
         let route = broker.streams().route(partition, stream, deadline).await?;
+        let principal = self.principal().as_str();
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
+        broker.streams().preload_events(&located, principal, deadline).await?;
 
         let page_bytes = page_bytes_max(located.event_count());
         // A page has its first event even if that exceeds the page size, so reserve memory for the
@@ -121,7 +123,7 @@ impl Caller {
         };
 
         let bytes_max = self.fetch_bytes_max(page_bytes.min(bytes_max));
-        let (page, bytes) = broker.streams().load(located, bytes_max, deadline).await?;
+        let (page, bytes) = broker.streams().load(located, bytes_max, principal, deadline).await?;
         if let Some(permits) = permits {
             permit.grow(permits, bytes);
         }

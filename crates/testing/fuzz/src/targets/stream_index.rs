@@ -13,5 +13,10 @@ fn decodes<T: Row>(input: &[u8]) -> bool {
 }
 
 pub(crate) fn seeds() -> Vec<Seed> {
-    vec![("ok-coverage", vec![1; 20]), ("ok-event", vec![1; 17])]
+    vec![
+        ("ok-coverage", vec![1; 20]),
+        ("ok-event", vec![1; 17]),
+        ("ok-archived-coverage", vec![1; 28]),
+        ("ok-first-event", vec![1; 41]),
+    ]
 }

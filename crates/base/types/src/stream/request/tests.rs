@@ -1,4 +1,5 @@
 use super::*;
+use crate::stream::Origin;
 use crate::{ErrorCode, Offset};
 
 fn request(subject: &str, value_bytes: usize) -> NewRequest {
@@ -10,7 +11,10 @@ fn request(subject: &str, value_bytes: usize) -> NewRequest {
 fn open_stream(tenant: Option<&str>) -> Labelled {
     let headers = Vec::from_iter(tenant.map(|tenant| header(TENANT_HEADER, tenant)));
     let first = Record { headers, ..Record::default() };
-    Labelled { label: "open - RUNNING".parse().unwrap(), ..Labelled::new(Offset::ZERO, &first) }
+    Labelled {
+        label: "open - RUNNING".parse().unwrap(),
+        ..Labelled::new(Offset::ZERO, Origin::of(&first))
+    }
 }
 
 #[test]
