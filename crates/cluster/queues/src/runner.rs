@@ -68,7 +68,7 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
                 Ok(true) => return Ok(self.into_job()),
                 Ok(false) => {}
                 Err(error) if error.is_indexing() || error.is_loading() => {
-                    self.wait_after(&error).await?
+                    self.wait_after(&error).await?;
                 }
                 Err(error) => return Err(error),
             }
@@ -85,12 +85,18 @@ impl<'a, J: Job + Send + 'static> Runner<'a, J> {
         let queues = self.queues;
         let clock = &queues.node.clock;
         let page_deadline = Deadline::after(clock, PAGE_TIME_MAX);
+        let mut may_stop = false;
         loop {
             let step = Box::pin(self.step_for_call(page_deadline));
-            let has_ended =
-                deadline.timeout(clock, step).await.map_err(|_| RouteError::NotReady)??;
+            let result = deadline.timeout(clock, step).await.map_err(|_| RouteError::NotReady)?;
+            let has_ended = match result {
+                Err(error) if error.is_loading() && may_stop => return Ok(self.into_job()),
+                result => result?,
+            };
+
+            may_stop = has_advanced(self.job());
             let is_spent = self.read_bytes >= PAGE_BYTES || page_deadline.is_past(clock);
-            if has_ended || (is_spent && has_advanced(self.job())) {
+            if has_ended || (is_spent && may_stop) {
                 return Ok(self.into_job());
             }
         }
