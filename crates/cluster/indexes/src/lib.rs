@@ -26,6 +26,8 @@ mod metrics;
 mod pacer;
 mod row;
 mod streams;
+#[cfg(test)]
+mod tests;
 
 pub use delays::DelayRows;
 pub use error::IndexError;

@@ -1,7 +1,6 @@
 use quipu_delivery::{Command, Index as _, Reply, Target, row_source};
-use quipu_disk::{Faults, FaultyDisk};
 use quipu_kv::IndexLocation;
-use quipu_partition::{Partition, PartitionEnv};
+use quipu_partition::Partition;
 use quipu_types::queue::{DUE_HEADER, TicketHash};
 use quipu_types::record::{BatchBuilder, Record, RecordHeader, ValidatedBatch};
 use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, TransactionResult};
@@ -13,6 +12,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::database::Database;
+use crate::tests::{archived_copy, empty_partition};
 
 const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1);
@@ -28,9 +28,7 @@ struct Replica {
 
 impl Replica {
     fn new() -> Self {
-        let disk = Arc::new(FaultyDisk::new(0, Faults::default()));
-        let env = PartitionEnv { disk, root_dir: "/partitions".into(), segment: <_>::default() };
-        let partition = Partition::open(&env, ID, <_>::default()).unwrap();
+        let partition = empty_partition(ID);
         let dir = TempDir::new().unwrap();
         let database = Database::new(IndexLocation::Dir(dir.path().into()));
         Self { partition, database, _dir: dir }
@@ -98,6 +96,19 @@ fn only_the_reader_that_goes_below_the_coverage_waits() {
     assert_eq!(replica.sources(1..3), Err(IndexError::Indexing { lag: 1 }));
     assert_eq!(replica.sources(2..3), Ok(vec![0, 2]));
     assert_eq!(replica.sources(1..3), Ok(vec![0, 1, 2]));
+}
+
+#[test]
+fn a_back_fill_reads_the_archive_only_if_its_records_are_needed() {
+    let mut replica = Replica::new();
+    replica.append(&delayed(1));
+    replica.partition = archived_copy(&mut replica.partition, 1);
+    replica.append(&delayed(1));
+    replica.append(&delayed(1));
+
+    assert_eq!(replica.sources(2..3), Ok(vec![2]));
+    assert_eq!(replica.sources(1..3), Ok(vec![1, 2]));
+    assert!(matches!(replica.sources(0..3), Err(IndexError::Cold { .. })));
 }
 
 #[test]

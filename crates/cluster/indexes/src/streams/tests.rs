@@ -1,10 +1,7 @@
 mod labelled;
 
-use std::sync::Arc;
-
-use quipu_disk::{Faults, FaultyDisk};
 use quipu_kv::IndexLocation;
-use quipu_partition::{Partition, PartitionEnv};
+use quipu_partition::Partition;
 use quipu_types::dead_letters::REDRIVE_COUNT;
 use quipu_types::record::{BatchBuilder, Record, RecordHeader, RecordsIter};
 use quipu_types::stream::{Expected, ID_HEADER, Write};
@@ -14,14 +11,13 @@ use tempfile::TempDir;
 use super::rows::read_batches;
 use super::*;
 use crate::database::Database;
+use crate::tests::{archived_copy, empty_partition};
 
 const ID: PartitionId = PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
 
 /// A log with one batch for each stream and number of events. An event's id is its revision.
 fn log(batches: &[(&str, u64)]) -> Partition {
-    let disk = Arc::new(FaultyDisk::new(0, Faults::default()));
-    let env = PartitionEnv { disk, root_dir: "/partitions".into(), segment: <_>::default() };
-    let mut partition = Partition::open(&env, ID, <_>::default()).unwrap();
+    let mut partition = empty_partition(ID);
     for (at, &(stream, count)) in batches.iter().enumerate() {
         let head: u64 = batches[..at].iter().filter(|it| it.0 == stream).map(|it| it.1).sum();
         let ids = (head + 1..=head + count)
@@ -87,6 +83,18 @@ fn rows_of_lost_events_are_discarded() {
         let dir = indexed(&log(&[("a", 2), ("b", 3)]));
         assert_eq!(heads(&open(&dir), now, role), Ok(expected));
     }
+}
+
+#[test]
+fn rows_of_archived_events_are_recognised_without_a_load_and_kept_during_one() {
+    let mut source = log(&[("a", 2), ("b", 3)]);
+    let same = archived_copy(&mut source, 1);
+    let other = archived_copy(&mut log(&[("a", 5)]), 2);
+    let dir = indexed(&source);
+    let database = open(&dir);
+
+    assert!(matches!(heads(&database, &other, Role::Leader), Err(IndexError::Cold { .. })));
+    assert_eq!(heads(&database, &same, Role::Leader), Ok([2, 3]));
 }
 
 #[test]

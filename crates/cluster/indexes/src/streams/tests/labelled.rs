@@ -17,6 +17,7 @@ use crate::error::Result;
 use crate::index::Role;
 use crate::kind::Kind;
 use crate::streams::StreamRows;
+use crate::tests::archived_copy;
 
 const NOW: TimestampMs = TimestampMs::new(1_000_000);
 
@@ -144,6 +145,21 @@ fn lists_and_counts_equal_a_fold_of_the_log() {
         store.check(&database);
     }
     store.check(&open(&TempDir::new().unwrap()));
+}
+
+#[test]
+fn a_stream_gets_its_first_label_without_a_read_of_the_archive() {
+    let dir = TempDir::new().unwrap();
+    let database = open(&dir);
+    let mut store = Store::new();
+    store.append("a", 1, "");
+    store.append("b", 1, "");
+    let copy = archived_copy(&mut store.partition, 1);
+    store.check(&database);
+
+    store.partition = copy;
+    store.append("b", 1, "open");
+    store.check(&database);
 }
 
 #[test]
