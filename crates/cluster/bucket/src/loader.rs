@@ -196,7 +196,11 @@ impl Load {
         self.failure().map_or(Ok(()), Err)
     }
 
-    async fn wait_until(&self, deadline: Deadline, clock: &Clock) -> Result<(), ArchiveError> {
+    /// Like [`Self::wait`], but only until `deadline`.
+    ///
+    /// # Errors
+    /// [`ArchiveError`] if the load has failed, or has not ended in time.
+    pub async fn wait_until(&self, deadline: Deadline, clock: &Clock) -> Result<(), ArchiveError> {
         match deadline.timeout(clock, self.wait()).await {
             Ok(result) => result,
             Err(_) => Err(self.failure().unwrap_or_else(|| ArchiveError::from(&self.miss))),

@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_node::FetchError;
-use quipu_partition::{Miss, ReadError};
+use quipu_partition::ReadError;
+use quipu_partition::archive::Miss;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};

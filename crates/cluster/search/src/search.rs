@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quipu_hosting::Hosting;
 use quipu_node::error::{RETRY_LATER, RouteError};
 use quipu_node::{BoundsError, ColdReader, FetchError, Node};
-use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
+use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{Offset, OperationError, PartitionId, TimestampMs};
 use tokio::sync::Mutex;
@@ -216,11 +216,8 @@ impl Search {
                 return Ok(page);
             }
 
-            let not_loaded = ArchiveError::from(&miss);
             let load = pin.insert(self.node.load(miss, &ColdReader::sequential(principal)));
-            let waited = deadline.timeout(clock, load.wait()).await;
-            let loaded = waited.unwrap_or_else(|_| Err(load.failure().unwrap_or(not_loaded)));
-            loaded.map_err(FetchError::from)?;
+            load.wait_until(deadline, clock).await.map_err(FetchError::from)?;
         }
     }
 }

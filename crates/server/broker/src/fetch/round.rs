@@ -3,7 +3,8 @@
 //! are its log start and its high watermark.
 
 use bytes::Bytes;
-use quipu_partition::{ArchiveError, Miss, PartitionHandle, ReadError};
+use quipu_partition::archive::Miss;
+use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
 use quipu_types::record::{BatchHeader, HEADER_BYTES};
 use quipu_types::{NodeId, Offset, OffsetGaps, Progress, ShardId};
 use tokio::sync::watch;
