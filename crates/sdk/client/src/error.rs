@@ -265,6 +265,7 @@ impl Error {
                         | ErrorCode::Throttled
                         | ErrorCode::DeadlineExceeded
                         | ErrorCode::Stopping
+                        | ErrorCode::ArchiveUnavailable
                 );
                 let awaits_token =
                     matches!(code, ErrorCode::Unauthenticated | ErrorCode::CredentialExpired)
