@@ -134,7 +134,9 @@ impl Broker {
                     RouteError::NotReady.into()
                 }
                 ReadError::Corrupt(_) => ReplicaError::Corrupt { cause },
-                ReadError::Io(_) => ReplicaError::Io { cause },
+                ReadError::Io(_) | ReadError::Cold(_) | ReadError::Archive(_) => {
+                    ReplicaError::Io { cause }
+                }
             }
         })
     }
