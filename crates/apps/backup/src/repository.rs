@@ -379,7 +379,7 @@ fn with_earlier_topics(mut erasure: Erasure, manifest: &Manifest) -> Erasure {
         for name in Vec::from_iter(erasure.topics.values().map(|it| it.name.clone())) {
             let Some(saved) = manifest.topic(name.as_str()) else { continue };
             let ends = saved.partitions.iter().map(|partition| partition.end).collect();
-            erasure.topics.entry(saved.id).or_insert(ErasedTopic { name, ends });
+            erasure.topics.entry(saved.id).or_insert(ErasedTopic { name, ends, archive: None });
         }
     }
     erasure

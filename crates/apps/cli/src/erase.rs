@@ -47,7 +47,7 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
     let repositories = Box::pin(open_backups(client, &args.save)).await?;
     let mut request =
         NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
-    let ErasureReceipt { keys: key_count, topics, .. } =
+    let ErasureReceipt { keys: key_count, topics, archived_bytes, .. } =
         admin.start_erasure(request.clone()).await?;
     let mut keys_text = counted(key_count, "key");
 
@@ -62,6 +62,13 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
                 .await
                 .with_context(|| format!("erase {keys_text}"))?;
         }
+    }
+
+    if archived_bytes > 0 {
+        let size = quipu_insight::text::bytes(archived_bytes);
+        output::note(&format!(
+            "the erasure reads {size} from the archive, and no other erasure can start meanwhile"
+        ));
     }
 
     if args.dry_run {
@@ -279,7 +286,7 @@ fn print(global: &Global, receipt: &ErasureReceipt) -> anyhow::Result<()> {
         let rows = receipt.replicas.iter().map(|replica| {
             vec![
                 format!("{}/{}", replica.topic, replica.partition),
-                replica.node.to_string(),
+                replica.node.map_or_else(|| "archive".to_owned(), |node| node.to_string()),
                 replica.records.to_string(),
                 optional(replica.first_offset),
                 optional(replica.last_offset),

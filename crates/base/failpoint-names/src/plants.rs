@@ -60,6 +60,12 @@ const STREAMS: Finder = Finder::Test("seeds", "l2::streams_are_linearizable");
 /// Every defect, in order of name.
 pub const PLANTS: &[Plant] = &[
     Plant {
+        name: "plant.archive.erasure-ignores-uploads",
+        does: "a node finishes its part of an erasure while an upload with the key is in flight",
+        finder: Finder::Test("processes", "an_erasure_waits_for_the_upload_of_a_deposed_leader"),
+        nodes: Nodes::Every,
+    },
+    Plant {
         name: "plant.backup.without-hold",
         does: "the nodes take their views for a backup one after the other, while writes continue",
         finder: Finder::Test("processes", "point::no_reply_lacks_its_cause"),

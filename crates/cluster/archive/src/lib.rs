@@ -12,6 +12,7 @@
 mod archiver;
 mod claim;
 mod deleted_topics;
+mod erasure;
 mod error;
 mod folder;
 mod health;
@@ -26,6 +27,7 @@ mod verify;
 
 pub use archiver::{Archiver, ArchiverEnv};
 pub use claim::ClaimPlan;
+pub use erasure::{is_erased, searched_end};
 pub use error::ArchiveError;
 pub use sweep::Garbage;
 pub use verify::{ObjectFault, Verified, confirm_stored};

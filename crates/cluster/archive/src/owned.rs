@@ -71,10 +71,6 @@ impl Owned<'_> {
         entries_from(&self.archiver.node, &self.handle, self.section.start()).await
     }
 
-    pub(crate) async fn read_object(&self, entry: &Entry) -> Result<Vec<Bytes>> {
-        self.folder.read_object(entry).await
-    }
-
     /// Stores at least one batch as a new object, which no section names yet.
     pub(crate) async fn write_object(&self, batches: Vec<Bytes>) -> Result<Entry> {
         let block_bytes = self.archiver.block_bytes;

@@ -187,7 +187,10 @@ impl Archiver {
         log_start: Offset,
     ) {
         let began_at = self.now();
-        let result = catch_panic(self.sweep(partition).boxed()).await;
+        let rewritten = catch_panic(self.erase_trimmed(partition).boxed()).await;
+        // A full bucket accepts no rewritten object until it is swept.
+        let swept = catch_panic(self.sweep(partition).boxed()).await;
+        let result = swept.and(rewritten);
 
         if result.is_ok() {
             let is_settled = *state.unsettled_until.lock() <= began_at;

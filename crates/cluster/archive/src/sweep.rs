@@ -98,12 +98,6 @@ impl Scan {
 }
 
 impl Owned<'_> {
-    /// Deletes every object with records that is trimmed or that the section does not name.
-    pub(crate) async fn sweep(&mut self) -> Result<()> {
-        let scan = self.begin_sweep().await?;
-        self.archiver.delete_garbage(&self.led.shard, scan).await
-    }
-
     /// Raises the version, so that no earlier upload can succeed any more.
     async fn begin_sweep(&mut self) -> Result<Scan> {
         // A wrong location would appear to have no garbage.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use quipu_access::{AccessError, Principal};
+use quipu_archive::Archiver;
 use quipu_hosting::Hosting;
 use quipu_indexes::Indexes;
 use quipu_metadata::approval::TicketId;
@@ -28,7 +30,7 @@ use quipu_types::{
 use serde::de::DeserializeOwned;
 
 /// The places that an erasure does not reach.
-pub const NOT_COVERED: [&str; 6] = [
+const NOT_COVERED: [&str; 6] = [
     "events with other keys, in other topics, or published after the start",
     "backups, until they are pruned",
     "exports, what sinks have delivered, and the copies of consumers",
@@ -36,16 +38,25 @@ pub const NOT_COVERED: [&str; 6] = [
     "quarantine/ in a data directory, and the disks of removed nodes",
     "free disk blocks",
 ];
+/// The further places, if a topic is archived.
+const NOT_COVERED_IN_ARCHIVE: [&str; 3] = [
+    "old versions, replicas and snapshots of the archive's bucket or directory",
+    "archived topics that `quipu recover` has lost, until `quipu archive claim`",
+    "a failed upload that the bucket stores much later, until the next sweep",
+];
 /// Aggregates keep their snapshots in a second store with this suffix.
 const SNAPSHOTS_SUFFIX: &str = ".snapshots";
 /// Maximum number of topic patterns in one request. It bounds the work, because each pattern is
 /// compared with all topics.
 const PATTERNS_MAX: usize = 100;
-const CALLS_IN_FLIGHT_MAX: usize = 32;
+pub(crate) const CALLS_IN_FLIGHT_MAX: usize = 32;
 /// The age from which an incomplete erasure causes a warning. It is well above the 5 minutes for
 /// which the view of a killed backup can delay an erasure.
 const SLOW_MINUTES: i64 = 15;
+/// Each such amount in the archive adds a minute to [`SLOW_MINUTES`].
+const SLOW_ARCHIVED_BYTES: u64 = 1 << 30;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MINUTE_MS: i64 = 60_000;
 /// The head that is reported for a stream that is deleted or was never written.
 const NO_LIVE_HEAD: u64 = 0;
@@ -131,6 +142,19 @@ fn check_count(what: &'static str, actual: usize, limit: usize) -> Result<(), Er
         return Err(ErasureError::Count { what, actual, limit });
     }
     Ok(())
+}
+
+/// The places that may still have the records of an erasure when it is complete.
+#[must_use]
+pub fn not_covered(erasure: &Erasure) -> Vec<String> {
+    let was_archived = erasure.topics.values().any(|topic| topic.archive.is_some());
+    let has_archived_finding = erasure.findings.iter().any(|it| it.place.node().is_none());
+
+    let mut places = NOT_COVERED.to_vec();
+    if was_archived || has_archived_finding {
+        places.extend(NOT_COVERED_IN_ARCHIVE);
+    }
+    places.into_iter().map(str::to_owned).collect()
 }
 
 /// The topics of an erasure.
@@ -230,6 +254,7 @@ fn holds_snapshots(name: &TopicName, topics: &Topics) -> bool {
 /// What [`ErasureService`] needs in addition to the node: the owners of records and their copies.
 pub struct ErasureEnv {
     pub hosting: Arc<Hosting>,
+    pub archiver: Arc<Archiver>,
     pub queues: Arc<Queues>,
     pub indexes: Arc<Indexes>,
     pub streams: Arc<Streams>,
@@ -241,6 +266,8 @@ pub struct ErasureEnv {
 pub struct ErasureService {
     pub(crate) node: Arc<Node>,
     pub(crate) env: ErasureEnv,
+    /// Why this node's last pass over the archive has failed.
+    pub(crate) archive_failure: Mutex<Option<String>>,
 }
 
 impl ErasureService {
@@ -299,7 +326,8 @@ impl ErasureService {
                 .buffered(CALLS_IN_FLIGHT_MAX)
                 .try_collect()
                 .await?;
-            erased_topics.insert(topic.id, ErasedTopic { name: name.clone(), ends });
+            let archive = self.describe_archive(topic, deadline).await?;
+            erased_topics.insert(topic.id, ErasedTopic { name: name.clone(), ends, archive });
 
             if topic.config.is_store && !holds_snapshots(name, topics) {
                 stream::iter(0..keys.len())
@@ -371,7 +399,7 @@ impl ErasureService {
     }
 
     /// Calls the leader of a partition, or runs `local_query` if no other node is known to lead it.
-    async fn query_leader<T: Payload + DeserializeOwned>(
+    pub(crate) async fn query_leader<T: Payload + DeserializeOwned>(
         &self,
         topic: &TopicName,
         id: PartitionId,
@@ -425,7 +453,8 @@ impl ErasureService {
 
         let minutes = node.cluster_time().get().saturating_sub(erasure.started.get()) / MINUTE_MS;
         let mut nodes = rounds::awaited(&image);
-        if minutes < SLOW_MINUTES {
+        let archive_minutes = (erasure.archived_bytes() / SLOW_ARCHIVED_BYTES).cast_signed();
+        if minutes < SLOW_MINUTES + archive_minutes {
             nodes.retain(|awaited| !node.consensus.is_alive(*awaited));
         }
         if nodes.is_empty() {
@@ -445,6 +474,14 @@ impl ErasureService {
     }
 
     pub(crate) fn status(&self) -> String {
-        self.env.hosting.erasing.status.lock().clone()
+        let status = self.env.hosting.erasing.status.lock().clone();
+        match &*self.archive_failure.lock() {
+            Some(failure) => format!("{status}; {failure}"),
+            None => status,
+        }
+    }
+
+    pub(crate) fn set_status(&self, status: &str) {
+        status.clone_into(&mut self.env.hosting.erasing.status.lock());
     }
 }

@@ -12,9 +12,9 @@ use quipu_runtime::{Deadline, LogLimiter, OnExit};
 use quipu_types::PartitionId;
 use quipu_types::erasure::Erasure;
 
-use crate::service::{ErasureEnv, ErasureService};
+use crate::archive::ArchiveSize;
+use crate::service::{ErasureEnv, ErasureService, POLL_INTERVAL};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failed attempt is as long as the attempt, within these bounds.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -24,7 +24,8 @@ impl ErasureService {
     /// Starts the task, and serves the calls of other nodes.
     #[must_use]
     pub fn start(node: &Arc<Node>, env: ErasureEnv) -> Arc<Self> {
-        let service = Arc::new(Self { node: Arc::clone(node), env });
+        let service =
+            Arc::new(Self { node: Arc::clone(node), env, archive_failure: <_>::default() });
         serve_peers(&service);
 
         let task = Task {
@@ -46,6 +47,12 @@ fn serve_peers(service: &Arc<ErasureService>) {
     service.node.on_call(calls::ERASURE_STATUS, move |_, _| {
         let service = upgrade_for_status();
         async move { Ok(service?.status().into()) }
+    });
+
+    service.node.on_call(calls::ARCHIVE_SIZE, |node, payload| async move {
+        let partition: PartitionId =
+            Payload::decode(payload).ok_or("payload is not a partition")?;
+        Ok(ArchiveSize::of(&node, partition)?.encode())
     });
 
     service.node.on_call(calls::STREAM_HEAD, move |node, payload| {
@@ -78,10 +85,12 @@ impl Task {
     async fn run(mut self) {
         let mut images = self.service.node.metadata.watch();
         loop {
-            self.set_status("starting");
+            self.service.set_status("starting");
             let open_id = images.borrow_and_update().erasures.open().map(|erasure| erasure.id);
             if let Some(id) = open_id {
-                Box::pin(self.complete(id)).await;
+                let service = Arc::clone(&self.service);
+                let cleaning = Box::pin(service.clean_archives(id));
+                futures::future::join(Box::pin(self.complete(id)), cleaning).await;
             } else if images.changed().await.is_err() {
                 // The node is stopping, and a return would count as a failure of this task.
                 std::future::pending::<()>().await;
@@ -108,7 +117,7 @@ impl Task {
                 if let Some(suppressed) = self.log.admit(&self.service.node.clock) {
                     tracing::warn!(erasure = id, why, suppressed, "an erasure waits for this node");
                 }
-                self.set_status(&why);
+                self.service.set_status(&why);
                 pause =
                     (self.service.node.clock.monotonic() - started_at).clamp(RETRY_MIN, RETRY_MAX);
             }
@@ -127,7 +136,6 @@ impl Task {
 
         erasing.erase(erasure, &replicas).await?;
         service.env.queues.forget_erased();
-        self.update_indexes(image, id, replicas).await?;
 
         let placement = ErasurePlacement { erasure_id: id, placement: round.placement };
         if self.journal_cleared_for != Some(placement) {
@@ -135,7 +143,12 @@ impl Task {
             self.journal_cleared_for = Some(placement);
         }
 
-        self.set_status("starting the next search");
+        // This can take hours, and queues cache batches from the archive meanwhile.
+        Box::pin(service.wait_for_archive(erasure, round, &replicas)).await?;
+        service.env.queues.forget_erased();
+        self.update_indexes(image, id, replicas).await?;
+
+        self.service.set_status("starting the next search");
         let now = service.node.cluster_time();
         self.report(ErasureChange::Done { node: service.node.id, round, now }).await
     }
@@ -144,7 +157,7 @@ impl Task {
         let findings: Vec<_> = replicas
             .iter()
             .map(|replica| replica.finding)
-            .filter(|finding| finding.records + finding.undecodable > 0)
+            .filter(|finding| !finding.is_empty())
             .collect();
         for part in findings.chunks(FINDINGS_PER_COMMAND_MAX) {
             self.report(ErasureChange::Found { id, findings: part.to_vec() }).await?;
@@ -170,7 +183,7 @@ impl Task {
 
             let kinds: Vec<Kind> = Kind::of(topic).collect();
             for kind in kinds {
-                self.set_status("updating its indexes");
+                self.service.set_status("updating its indexes");
                 let updating =
                     self.service.env.indexes.forget_erased(kind, &replica.handle, erasure);
                 Box::pin(updating).await.map_err(|error| error.to_string())?;
@@ -185,9 +198,5 @@ impl Task {
             Ok(_) => Ok(()),
             Err(error) => Err(format!("cannot report its progress: {error}")),
         }
-    }
-
-    fn set_status(&self, status: &str) {
-        status.clone_into(&mut self.service.env.hosting.erasing.status.lock());
     }
 }

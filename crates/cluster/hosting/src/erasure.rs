@@ -11,13 +11,12 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use quipu_consensus::RaftGroup;
 use quipu_metadata::Image;
-use quipu_metadata::erasures::dead_letters;
+use quipu_metadata::erasures::dead_letters::matcher;
 use quipu_node::Node;
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{PartitionControl, Shard};
-use quipu_types::erasure::{Erasure, Finding};
-use quipu_types::record::Record;
+use quipu_types::erasure::{Erasure, Finding, Place};
 use quipu_types::{Offset, PartitionId, ShardId};
 
 use crate::catching_up;
@@ -51,7 +50,8 @@ pub struct Erasing {
 pub struct Searched {
     pub handle: PartitionHandle,
     pub finding: Finding,
-    name: String,
+    /// `TOPIC/INDEX`.
+    pub name: String,
     shard: Shard,
     /// One offset in each segment that has records to erase.
     segments: Vec<Offset>,
@@ -124,7 +124,7 @@ impl Erasing {
                     return Err(format!("a backup or another replica is copying {name}"));
                 }
 
-                let finding = Finding { partition, node, records: 0, range: None, undecodable: 0 };
+                let finding = Finding::new(partition, Place::Node(node));
                 replicas.push(Searched { handle, finding, name, shard, segments: Vec::new() });
             }
         }
@@ -177,7 +177,7 @@ impl Erasing {
         let mut segment_end = Offset::ZERO;
         while from < end {
             let eraser = handle.eraser();
-            let is_match = matcher(erasure, self.local.image(), handle);
+            let is_match = matcher(erasure, self.local.image(), handle.id());
             let found = match blocking(move || eraser.find(from, end, is_match)).await {
                 Ok(found) => found,
                 Err(why) => {
@@ -187,8 +187,7 @@ impl Erasing {
             };
 
             for at in found.offsets {
-                finding.records += 1;
-                finding.range = Some((finding.range.map_or(at, |(first, _)| first), at));
+                finding.add(at, erasure);
                 if at >= segment_end {
                     segments.push(at);
                     segment_end = handle.extent_of(at).map_or(at, |it| it.next);
@@ -239,7 +238,7 @@ impl Erasing {
         let Searched { handle, name, .. } = replica;
         *self.status.lock() = format!("rewriting {name} at offset {at}");
         let eraser = handle.eraser();
-        let is_match = matcher(erasure, self.local.image(), handle);
+        let is_match = matcher(erasure, self.local.image(), handle.id());
 
         let needed = handle.bytes_between(at, at.plus(1));
         let spare = self.local.consensus.disk().spare();
@@ -298,19 +297,6 @@ impl Erasing {
             return Err(format!("its replica of {name} is being replaced"));
         }
         blocking(job).await.map_err(|why| format!("cannot rewrite {name}: {why}"))
-    }
-}
-
-fn matcher(
-    erasure: &Arc<Erasure>,
-    image: Arc<Image>,
-    handle: &PartitionHandle,
-) -> impl Fn(Offset, &Record) -> bool + use<> {
-    let erasure = Arc::clone(erasure);
-    let partition = handle.id();
-    move |at, record| {
-        erasure.erases(partition, at, record.key.as_deref())
-            || dead_letters::is_erased_by(&erasure, &image, partition.topic, record)
     }
 }
 

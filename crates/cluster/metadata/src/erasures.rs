@@ -4,6 +4,10 @@
 //! that it is done. A replica may meanwhile copy records from one that is not clean yet, so an
 //! erasure is complete only after a round in which nothing was found and nothing moved. Findings are
 //! reported before they are erased, so that a crash cannot hide them.
+//!
+//! An upload may have read a record before its node erased it. The archive is therefore swept in
+//! each round, and an erasure of an archived topic has at least two rounds: the last sweep then
+//! starts after every node has waited for its uploads.
 
 pub mod dead_letters;
 pub mod rounds;
@@ -33,7 +37,7 @@ pub struct Erasures {
     placement: u32,
     /// The nodes that have finished the current round.
     done: BTreeSet<NodeId>,
-    /// Whether a node has found records in the current round.
+    /// Whether a node has found records in the current round, or an upload may have some.
     has_found: bool,
     #[serde(default, skip_serializing_if = "trims::Trims::is_empty")]
     pub trims: trims::Trims,
@@ -122,6 +126,8 @@ impl Erasures {
     fn start(&mut self, erasure: Erasure) {
         debug_assert!(self.open().is_none(), "only one erasure runs at a time");
 
+        self.has_found = erasure.topics.values().any(|topic| topic.archive.is_some());
+
         let id = self.kept.last().map_or(0, |it| it.id).saturating_add(1);
         self.kept.push(Arc::new(Erasure { id, completed: None, findings: Vec::new(), ..erasure }));
 
@@ -134,8 +140,11 @@ impl Erasures {
     fn item_count(&self) -> usize {
         let mut count = 0;
         for erasure in self.all() {
-            let partitions: usize = erasure.topics.values().map(|topic| topic.ends.len()).sum();
-            count += erasure.keys.count() + partitions + erasure.findings.len();
+            count += erasure.keys.count() + erasure.findings.len();
+            for topic in erasure.topics.values() {
+                count += topic.ends.len();
+                count += topic.archive.as_ref().map_or(0, |archive| archive.ends.len());
+            }
         }
         count
     }
@@ -149,17 +158,12 @@ impl Erasures {
 
         self.has_found |= findings.iter().any(|finding| finding.records > 0);
         stored.extend(findings);
-        stored.sort_by_key(|finding| (finding.partition, finding.node));
-        // A node that was interrupted finds some of the same records again.
+        let key = |finding: &Finding| (finding.partition, finding.place.node());
+        stored.sort_by_key(key);
         stored.dedup_by(|new, old| {
-            let is_same = (new.partition, new.node) == (old.partition, old.node);
+            let is_same = key(new) == key(old);
             if is_same {
-                old.records = old.records.max(new.records);
-                old.undecodable = old.undecodable.max(new.undecodable);
-                let ranges = old.range.into_iter().chain(new.range);
-                old.range = ranges.reduce(|(old_first, old_last), (new_first, new_last)| {
-                    (old_first.min(new_first), old_last.max(new_last))
-                });
+                old.merge(new);
             }
             is_same
         });

@@ -87,6 +87,9 @@ pub const STREAM_HEAD: u32 = 0x0161;
 /// Requests from a leader the first offset of a held stream that a trim would pass, if there is one.
 pub const STREAM_FLOOR: u32 = 0x0162;
 
+/// Requests the archive end and the archived bytes of a partition from its leader.
+pub const ARCHIVE_SIZE: u32 = 0x0168;
+
 /// Requests that a shard's leader apply a command to participants of a transaction. The response
 /// has one byte per participant.
 pub const PARTICIPATE: u32 = 0x0170;

@@ -60,6 +60,7 @@ impl Broker {
         let erasure_audit = Arc::clone(&audit);
         let env = ErasureEnv {
             hosting: Arc::clone(&hosting),
+            archiver: Arc::clone(&archiver),
             queues: Arc::clone(&queues),
             indexes: Arc::clone(&indexes),
             streams: Arc::clone(&streams),

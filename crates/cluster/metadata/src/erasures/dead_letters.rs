@@ -4,6 +4,8 @@
 //! copy is above the end offsets of the erasure, so it is recognised by the origin in its headers.
 //! The same holds for a redrive that had read the dead letter before the erasure.
 
+use std::sync::Arc;
+
 use quipu_types::dead_letters::{
     OFFSET_HEADER, PARTITION_HEADER, REDRIVE_ORIGIN, TOPIC_HEADER, TOPIC_SUFFIX, parse_origin,
 };
@@ -12,6 +14,19 @@ use quipu_types::record::Record;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId, TopicName};
 
 use crate::image::Image;
+
+/// Selects all that an erasure removes from a partition: the records of its keys, and their copies.
+pub fn matcher(
+    erasure: &Arc<Erasure>,
+    image: Arc<Image>,
+    partition: PartitionId,
+) -> impl Fn(Offset, &Record) -> bool + use<> {
+    let erasure = Arc::clone(erasure);
+    move |at, record| {
+        erasure.erases(partition, at, record.key.as_deref())
+            || is_erased_by(&erasure, &image, partition.topic, record)
+    }
+}
 
 /// Whether `record` in the topic `target` is such a copy of a record that `erasure` covers.
 #[must_use]

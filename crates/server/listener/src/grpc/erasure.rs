@@ -1,10 +1,10 @@
 //! The service `Erase`.
 
 use quipu_broker::topics::YieldBudget;
-use quipu_erasure::{ErasureDescription, NOT_COVERED, StartErasure};
+use quipu_erasure::{ErasureDescription, StartErasure, not_covered};
 use quipu_proto::v1;
 use quipu_types::erasure::Erasure;
-use quipu_types::{PartitionId, TimestampMs};
+use quipu_types::{NodeId, PartitionId, TimestampMs};
 
 use super::call::{Call, Handled};
 use super::methods::Methods;
@@ -89,14 +89,6 @@ fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
     let mut topics: Vec<_> = erasure.topics.values().map(|it| it.name.to_string()).collect();
     topics.sort();
 
-    // Every replica of a partition reports the records that it found. Take the maximum per
-    // partition, so that a record is not counted once per replica.
-    let records = erasure
-        .findings
-        .chunk_by(|a, b| a.partition == b.partition)
-        .filter_map(|findings| findings.iter().map(|finding| finding.records).max())
-        .sum();
-
     v1::ErasureReceipt {
         id: erasure.id,
         requested_by: erasure.requested_by.clone(),
@@ -105,7 +97,8 @@ fn summary(erasure: &Erasure) -> v1::ErasureReceipt {
         completed_ms: erasure.completed.map(TimestampMs::get),
         keys: erasure.keys.count() as u64,
         topics,
-        records,
+        records: erasure.record_count(),
+        archived_bytes: erasure.archived_bytes(),
         ..<_>::default()
     }
 }
@@ -117,7 +110,7 @@ fn receipt(erasure: &Erasure) -> v1::ErasureReceipt {
         replicas.push(v1::ErasedReplica {
             topic: topic.name.to_string(),
             partition: finding.partition.index.get(),
-            node: finding.node.get(),
+            node: finding.place.node().map(NodeId::get),
             records: finding.records,
             first_offset: finding.range.map(|(first, _)| first.get()),
             last_offset: finding.range.map(|(_, last)| last.get()),
@@ -126,9 +119,5 @@ fn receipt(erasure: &Erasure) -> v1::ErasureReceipt {
     }
     replicas.sort_by(|a, b| a.topic.cmp(&b.topic));
 
-    v1::ErasureReceipt {
-        replicas,
-        not_covered: NOT_COVERED.map(str::to_owned).into(),
-        ..summary(erasure)
-    }
+    v1::ErasureReceipt { replicas, not_covered: not_covered(erasure), ..summary(erasure) }
 }

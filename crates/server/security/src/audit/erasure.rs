@@ -1,27 +1,32 @@
 //! The audit records of a completed erasure.
 
 use quipu_audit::{Kind, Outcome, Record};
-use quipu_types::erasure::Erasure;
+use quipu_types::erasure::{Erasure, Place};
 
 use super::tasks::AuditLog;
 
 const FINDINGS_PER_RECORD_MAX: usize = 20;
 
 impl AuditLog {
-    /// Writes this node's part of the receipt to its audit log.
+    /// Writes this node's part of the receipt, and that of the archive, to its audit log.
     pub fn record_erasure(&self, erasure: &Erasure) {
         let Erasure { id, requested_by, ticket, topics, findings, .. } = erasure;
         let Some(recorder) = self.recorder() else { return };
 
         let mut lines = Vec::new();
-        for finding in findings.iter().filter(|finding| finding.node == self.node.id) {
+        for finding in findings {
+            let place = match finding.place {
+                Place::Node(node) if node == self.node.id => "",
+                Place::Node(_) => continue,
+                Place::Archive { .. } => " archive",
+            };
             let Some(topic) = topics.get(&finding.partition.topic) else { continue };
             let range = match finding.range {
                 Some((first, last)) => format!(" offsets={first}-{last}"),
                 None => String::new(),
             };
             lines.push(format!(
-                "{}/{} records={}{range} undecodable={}",
+                "{}/{}{place} records={}{range} undecodable={}",
                 topic.name, finding.partition.index, finding.records, finding.undecodable
             ));
         }

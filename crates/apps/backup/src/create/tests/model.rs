@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_runtime::Rng;
-use quipu_types::erasure::{ErasedTopic, Erasure, Finding, KeyHashes};
+use quipu_types::erasure::{ErasedTopic, Erasure, Finding, KeyHashes, Place};
 use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
 use quipu_types::{NodeId, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId};
 use tokio::sync::{Notify, Semaphore};
@@ -113,11 +113,13 @@ impl Cluster {
         };
         for (topic, log) in self.logs.iter_mut().enumerate() {
             let (partition, node) = (id_of(topic), NodeId::new(1));
-            let erased = ErasedTopic { name: "fees".parse().unwrap(), ends: vec![log.end()] };
+            let erased =
+                ErasedTopic { name: "fees".parse().unwrap(), ends: vec![log.end()], archive: None };
             erasure.topics.insert(partition.topic, erased);
             log.remove(|offset, record| {
                 let range = Some((offset, offset));
-                let finding = Finding { partition, node, records: 1, range, undecodable: 0 };
+                let finding =
+                    Finding { records: 1, range, ..Finding::new(partition, Place::Node(node)) };
                 let is_erased = erasure.erases(partition, offset, record.key.as_deref());
                 erasure.findings.extend(is_erased.then_some(finding));
                 is_erased

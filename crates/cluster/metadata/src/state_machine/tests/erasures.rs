@@ -1,6 +1,6 @@
 //! The rounds of an erasure.
 
-use quipu_types::erasure::{ErasedTopic, Erasure, Finding};
+use quipu_types::erasure::{ErasedArchive, ErasedTopic, Erasure, Finding, Place};
 use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs};
 
 use super::*;
@@ -13,9 +13,18 @@ fn change(state: &mut State, change: ErasureChange) -> Result<Outcome, Refusal> 
 }
 
 fn start(state: &mut State, salt: u8) -> Result<Outcome, Refusal> {
+    start_with(state, salt, None)
+}
+
+fn start_with(
+    state: &mut State,
+    salt: u8,
+    archive: Option<ErasedArchive>,
+) -> Result<Outcome, Refusal> {
     let keys = serde_json::json!({"salt": TopicId::from_bytes([salt; 16]), "hashes": []});
     let keys = serde_json::from_value(keys).unwrap();
-    let topics = [(FEES, ErasedTopic { name: name("fees"), ends: vec![Offset::new(9)] })].into();
+    let topics =
+        [(FEES, ErasedTopic { name: name("fees"), ends: vec![Offset::new(9)], archive })].into();
     change(state, ErasureChange::Start(Box::new(Erasure { keys, topics, ..Erasure::default() })))
 }
 
@@ -41,11 +50,9 @@ fn an_erasure_is_complete_only_after_a_round_without_findings() {
     let mut state = started();
     let (partition, node) = (PartitionId::new(FEES, PartitionIndex::new(0)), NodeId::new(2));
     let found = |records, first| Finding {
-        partition,
-        node,
         records,
         range: Some((Offset::new(first), Offset::new(8))),
-        undecodable: 0,
+        ..Finding::new(partition, Place::Node(node))
     };
     for finding in [found(3, 2), found(1, 8)] {
         let round = rounds::current(&state.image);
@@ -55,6 +62,47 @@ fn an_erasure_is_complete_only_after_a_round_without_findings() {
     }
     assert_eq!(done(&mut state, &[1, 2, 3], None), 0);
     assert_eq!(state.image.erasures.get(1).unwrap().findings, [found(3, 2)]);
+}
+
+/// An erasure of a topic whose archive ends at offset 5.
+fn started_with_archive() -> State {
+    let mut state = formed(3);
+    run(&mut state, topic("fees", 1, 1, None)).unwrap();
+    let archive = ErasedArchive { ends: vec![Offset::new(5)], bytes: 100 };
+    start_with(&mut state, 1, Some(archive)).unwrap();
+    state
+}
+
+#[test]
+fn an_erasure_of_an_archived_topic_has_two_rounds_even_without_findings() {
+    let mut state = started_with_archive();
+    assert_eq!(done(&mut state, &[1, 2, 3], None), 3);
+    assert_eq!(done(&mut state, &[1, 2, 3], None), 0);
+}
+
+#[test]
+fn a_record_counts_once_wherever_and_however_often_it_is_found() {
+    let mut state = started_with_archive();
+    let partition = PartitionId::new(FEES, PartitionIndex::new(0));
+    let object = |end| Place::Archive { end: Offset::new(end) };
+    let node = |id| Place::Node(NodeId::new(id));
+
+    for (place, offsets, expected) in [
+        (object(3), vec![0, 1], 2),
+        (object(5), vec![4], 3),
+        (object(5), vec![4], 3),
+        (object(3), vec![0, 1], 3),
+        (node(1), vec![4, 5, 8], 5),
+        (node(2), vec![5, 8], 5),
+        (object(7), vec![5], 5),
+    ] {
+        let mut finding = Finding::new(partition, place);
+        for offset in offsets {
+            finding.add(Offset::new(offset), state.image.erasures.get(1).unwrap());
+        }
+        change(&mut state, ErasureChange::Found { id: 1, findings: vec![finding] }).unwrap();
+        assert_eq!(state.image.erasures.get(1).unwrap().record_count(), expected, "{place:?}");
+    }
 }
 
 #[test]
