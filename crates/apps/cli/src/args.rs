@@ -1,5 +1,6 @@
 //! The command line: subcommands, flags and their help.
 
+mod archive;
 mod audit;
 mod backup;
 mod catalog;
@@ -41,6 +42,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use quipu_types::{LogIndex, ShardId};
 
+pub use archive::ArchiveVerb;
 pub use audit::{AuditExportArgs, AuditPeriod, AuditTailArgs, AuditVerb, AuditVerifyArgs};
 pub use backup::{BackupKey, BackupLocation, BackupVerb, KeepArgs, RestoreArgs};
 pub use catalog::CatalogVerb;
@@ -284,6 +286,9 @@ pub enum Command {
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
+    /// Verifies and claims the archive, which keeps older events in a bucket (tiered storage).
+    #[command(subcommand)]
+    Archive(ArchiveVerb),
     /// Erases the events of a key, such as a customer, from every replica.
     #[command(subcommand)]
     Erase(EraseVerb),

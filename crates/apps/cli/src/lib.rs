@@ -9,6 +9,7 @@
 //! - Start reading at [`args`].
 
 pub mod access;
+pub mod archive;
 pub mod args;
 pub mod audit;
 pub mod backup;

@@ -305,6 +305,7 @@ mod tests {
             log_start: None,
             high_watermark: None,
             size_bytes: None,
+            archive: None,
             moving_to: None,
             gaps: <_>::default(),
         }

@@ -386,6 +386,7 @@ fn print_description(global: &Global, topic: &TopicDescription) -> anyhow::Resul
     });
     let header = ["partition", "leader", "replicas", "shard", "start", "end", "bytes"];
     output::table(&header, partitions)?;
+    print_archive(topic)?;
     if topic.config.is_empty() {
         return Ok(());
     }
@@ -399,6 +400,27 @@ fn print_description(global: &Global, topic: &TopicDescription) -> anyhow::Resul
         vec![entry.key.clone(), entry.value.clone(), origin]
     });
     output::table(&["setting", "value", "origin"], config)
+}
+
+/// Prints where the events are stored, if the topic is or was archived.
+fn print_archive(topic: &TopicDescription) -> anyhow::Result<()> {
+    if topic.partitions.iter().all(|partition| partition.archive.is_none()) {
+        return Ok(());
+    }
+
+    let rows = topic.partitions.iter().map(|partition| {
+        let archive = partition.archive;
+        vec![
+            partition.index.to_string(),
+            optional(archive.map(|it| it.local_start)),
+            optional(archive.map(|it| it.end)),
+            optional(partition.size_bytes.map(HumanBytes)),
+            optional(archive.map(|it| HumanBytes(it.archived_bytes))),
+            optional(archive.map(|it| HumanBytes(it.unarchived_bytes))),
+        ]
+    });
+    let header = ["partition", "local start", "archive end", "local", "archived", "unarchived"];
+    output::table(&header, rows)
 }
 
 /// The change in a topic's number of partitions.

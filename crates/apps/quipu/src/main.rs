@@ -77,6 +77,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Schema(verb) => schema::run(&global, verb),
         Command::Catalog(verb) => catalog::run(&global, verb),
         Command::Queue(verb) => queue::run(&global, verb),
+        Command::Archive(verb) => quipu_cli::archive::run(&global, verb),
         Command::Erase(verb) => quipu_cli::erase::run(&global, verb),
         Command::Stream(verb) => quipu_cli::stream::run(&global, verb),
         Command::Flow(verb) => quipu_cli::flow::run(&global, verb),

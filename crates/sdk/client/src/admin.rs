@@ -13,6 +13,7 @@ use crate::{Error, Result};
 
 pub(crate) mod access;
 mod add_partitions;
+pub(crate) mod archive;
 #[doc(hidden)]
 pub mod backup;
 mod describe;

@@ -74,6 +74,9 @@ pub use address::{Bootstrap, InvalidBootstrap};
 pub use admin::access::{
     Denial, Denials, Identity, IssuersAndGroups, NewToken, RolesAndUsers, Token,
 };
+pub use admin::archive::{
+    ArchiveClaim, DamagedObject, PartitionArchive, SweepPlan, UnknownTopicFolder, VerifiedObjects,
+};
 #[doc(hidden)]
 pub use admin::backup;
 pub use admin::erasure::{ErasedReplica, ErasingNode, ErasureReceipt, NewErasure};

@@ -362,6 +362,7 @@ impl Topic {
                 high_watermark: Some(partition.high_watermark()),
                 size_bytes: Some(partition.size_bytes()),
                 moving_to_shard: None,
+                archive: None,
                 gaps: Vec::new(),
             });
         v1::TopicDescription {

@@ -7,6 +7,7 @@
 mod access;
 mod announcements;
 mod approval;
+mod archive;
 mod audit;
 mod backup;
 mod browser;
@@ -50,6 +51,7 @@ use crate::gate::{CONFIRM_TIMEOUT, Gate};
 
 pub use access::{AccessChangeError, Identity, IssuedToken, NewToken, TestedAccess};
 pub use announcements::AnnounceError;
+pub use archive::ArchiveCallError;
 pub use groups::Member;
 pub use quotas::Usage;
 pub use records::Admitted;

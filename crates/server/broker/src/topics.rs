@@ -20,7 +20,7 @@ pub use add_partitions::{AddPartitions, GrownTopic};
 pub use alter::AlterTopic;
 pub(crate) use alter::deletes_sooner;
 pub use create::CreateTopic;
-pub use describe::{PartitionDescription, TopicDescription};
+pub use describe::{PartitionArchive, PartitionDescription, TopicDescription};
 pub use lookup::LookupError;
 pub(crate) use lookup::check_changeable;
 pub use relocate::{Destination, MovePartitions};

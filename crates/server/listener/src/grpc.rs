@@ -7,6 +7,7 @@
 mod access;
 mod announcements;
 mod append_each;
+mod archive;
 mod backup;
 mod call;
 mod cluster;

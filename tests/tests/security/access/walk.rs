@@ -338,6 +338,15 @@ fn of_topics_and_cluster(id: &Bytes) -> Vec<Probe> {
     ]
 }
 
+fn of_archive() -> Vec<Probe> {
+    let verify = v1::VerifyArchiveRequest { topic: TOPIC.to_owned(), ..<_>::default() };
+    vec![
+        guarded(&["inspect", "describe:fees"], verify),
+        guarded(&["govern"], v1::DescribeSweepRequest { topic: TOPIC.to_owned(), partition: 0 }),
+        guarded(&["govern"], v1::ClaimArchiveRequest::default()),
+    ]
+}
+
 /// The paths of all methods in an encoded set of descriptors.
 fn methods(descriptors: &[u8]) -> Result<BTreeSet<String>> {
     let mut paths = BTreeSet::new();
@@ -425,6 +434,7 @@ async fn check_audited(site: &Site, paths: &BTreeSet<String>) -> Result<()> {
         "Stage",
         "Summary",
         "TestAccess",
+        "VerifyArchive",
     ];
     let records = recorded(&site.client).await?.into_iter().map(|line| line.record);
     let records = records.filter(|record| record.principal.as_deref() == Some(CALLER));
@@ -511,6 +521,7 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     probes.extend(of_names());
     probes.extend(of_announcements());
     probes.extend(of_schemas());
+    probes.extend(of_archive());
     probes.extend(of_topics_and_cluster(&id));
 
     let of_peers = methods(quipu_peer_proto::DESCRIPTORS)?;

@@ -14,7 +14,7 @@ pub(crate) const TASKS: [(&str, &[&str]); 13] = [
     ("Use event stores and sagas", &["stream", "flow", "rules"]),
     ("Integrate other systems", &["outbox", "sink"]),
     ("Monitor and diagnose", &["top", "doctor", "trace", "find", "bench", "journal"]),
-    ("Operate a cluster", &["cluster", "node", "shard", "partition"]),
+    ("Operate a cluster", &["cluster", "node", "shard", "partition", "archive"]),
     ("Back up, recover and erase", &["backup", "recover", "erase"]),
     ("Set up logins", &["cert", "user", "token", "issuer", "user-group"]),
     ("Control access", &["role", "access", "quota", "audit"]),

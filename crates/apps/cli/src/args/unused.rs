@@ -63,8 +63,15 @@ pub(super) const WITHOUT_FORMATS: [&str; 10] = [
 ];
 
 /// Commands whose output is a report that has no list of names or values.
-const WITHOUT_RAW: [&str; 6] =
-    ["cluster apply", "cluster export", "journal dump", "recover", "schema diff", "top"];
+const WITHOUT_RAW: [&str; 7] = [
+    "archive claim",
+    "cluster apply",
+    "cluster export",
+    "journal dump",
+    "recover",
+    "schema diff",
+    "top",
+];
 
 /// Checks the flags on the command line. Environment variables are meant for all commands, and are
 /// never an error.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_proto::v1::{self, NodeState, ReplicaRole};
+use quipu_proto::v1::{self, NodeState, PartitionArchive, ReplicaRole};
 use quipu_types::health::{NodeWarning, Problem, sentences};
 use quipu_types::{OffsetGaps, TopicId};
 use serde::{Serialize, Serializer};
@@ -48,6 +48,9 @@ pub struct PartitionDescription {
     pub high_watermark: Option<u64>,
     /// Bytes on the responding node's disk.
     pub size_bytes: Option<u64>,
+    /// Set if the topic is or was archived, and `size_bytes` is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<PartitionArchive>,
     /// The shard to which it is moving, if any.
     pub moving_to: Option<u32>,
     /// The offsets that restores have left unused. They are known if `log_start` is.
@@ -242,6 +245,7 @@ fn partition_from_proto(partition: v1::PartitionDescription) -> PartitionDescrip
         log_start: partition.log_start,
         high_watermark: partition.high_watermark,
         size_bytes: partition.size_bytes,
+        archive: partition.archive,
         moving_to: partition.moving_to_shard,
         gaps: v1::OffsetGap::parse_list(&partition.gaps),
     }

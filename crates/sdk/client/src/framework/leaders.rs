@@ -40,6 +40,7 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
                 partition.log_start = at_leader.log_start;
                 partition.high_watermark = at_leader.high_watermark;
                 partition.size_bytes = at_leader.size_bytes;
+                partition.archive = at_leader.archive;
                 partition.gaps.clone_from(&at_leader.gaps);
             }
         }

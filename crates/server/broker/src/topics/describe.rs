@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_metadata::{Origin, Setting, TopicRecord};
 use quipu_runtime::Deadline;
-use quipu_types::{OffsetGaps, Progress, ShardId};
+use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, ShardId};
 
 use super::{LookupError, YieldBudget};
 use crate::Broker;
@@ -33,6 +33,17 @@ pub struct PartitionDescription {
     pub gaps: OffsetGaps,
     /// Size of its segments on this node, in bytes.
     pub size_bytes: Option<u64>,
+    /// `None` if this node has no replica, or if the topic has never been archived.
+    pub archive: Option<PartitionArchive>,
+}
+
+/// How much of a partition is in the archive, according to this node's replica.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionArchive {
+    pub end: Offset,
+    pub local_start: Offset,
+    pub archived_bytes: u64,
+    pub unarchived_bytes: u64,
 }
 
 impl Broker {
@@ -85,11 +96,33 @@ impl Broker {
                     progress: replica.map(|(progress, _)| progress),
                     gaps: self.local_gaps(partition, shard),
                     size_bytes: replica.map(|(_, bytes)| bytes),
+                    archive: self.local_archive(topic, partition, shard),
                 }
             })
             .collect();
 
         let config = image.explained(topic);
         TopicDescription { topic: Arc::clone(topic), partitions, config }
+    }
+
+    fn local_archive(
+        &self,
+        topic: &TopicRecord,
+        partition: PartitionId,
+        shard: ShardId,
+    ) -> Option<PartitionArchive> {
+        if !topic.was_archived {
+            return None;
+        }
+
+        let handle = self.node.shards.get(shard)?.partition(partition)?;
+        let local_start = handle.local_start();
+        let section = handle.archive();
+        Some(PartitionArchive {
+            end: section.end(),
+            local_start,
+            archived_bytes: section.batch_bytes(),
+            unarchived_bytes: handle.unarchived_bytes(),
+        })
     }
 }

@@ -20,9 +20,9 @@ use super::methods::Methods;
 use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
 use super::{
-    access, backup, cluster, erasure, error_map, groups, init_producer, join, list_offsets,
-    metadata, names, nodes, policies, queues, quotas, restore, schemas, search, streams, summary,
-    topics, transactions,
+    access, archive, backup, cluster, erasure, error_map, groups, init_producer, join,
+    list_offsets, metadata, names, nodes, policies, queues, quotas, restore, schemas, search,
+    streams, summary, topics, transactions,
 };
 use crate::metrics::StreamCount;
 
@@ -34,6 +34,7 @@ pub(super) fn methods() -> Methods {
     methods.unary(metadata::handle).unary(search::handle).unary(summary::handle);
 
     access::register(&mut methods);
+    archive::register(&mut methods);
     backup::register(&mut methods);
     cluster::register(&mut methods);
     groups::register(&mut methods);

@@ -216,6 +216,12 @@ fn encode_partition(index: u32, partition: &PartitionDescription) -> v1::Partiti
         log_start: partition.progress.map(|progress| progress.log_start().get()),
         high_watermark: partition.progress.map(|progress| progress.high_watermark().get()),
         size_bytes: partition.size_bytes,
+        archive: partition.archive.map(|archive| v1::PartitionArchive {
+            end: archive.end.get(),
+            local_start: archive.local_start.get(),
+            archived_bytes: archive.archived_bytes,
+            unarchived_bytes: archive.unarchived_bytes,
+        }),
         moving_to_shard: partition.moving_to.map(ShardId::get),
         gaps: v1::OffsetGap::list(&partition.gaps),
     }
