@@ -2,6 +2,7 @@
 //! feature, built as one program.
 
 mod api;
+mod archive;
 mod backup;
 mod cli;
 mod cluster;

@@ -82,6 +82,12 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::LongTests],
     },
     Part {
+        name: "archive-1",
+        about: "long tests on real nodes whose archive is a shared directory",
+        inputs: OF_PROCESSES,
+        steps: &[Step::LongTests],
+    },
+    Part {
         name: "timed",
         about: "tests of response times, one at a time",
         inputs: &["tests", "jepsen"],
@@ -231,6 +237,7 @@ fn part_of_test(suite: &str, test: &str) -> &'static str {
         CHAOS if starts_with_any(&chaos_1) => "chaos-1",
         CHAOS => "chaos-2",
         PROCESSES if starts_with_any(&["cluster::", "groups::", "storage::"]) => "processes-1",
+        PROCESSES if test.starts_with("archive::") => "archive-1",
         PROCESSES => "processes-2",
         SIMULATOR if starts_with_any(&["l0::planted", "l1::planted"]) => "planted-4",
         SIMULATOR if test.starts_with("l2::planted") => "planted-5",
@@ -349,6 +356,7 @@ mod tests {
             (CHAOS, "slow::a", "slow"),
             (PROCESSES, "slow::a", "slow"),
             (PROCESSES, "cluster::a", "processes-1"),
+            (PROCESSES, "archive::a", "archive-1"),
             (PROCESSES, "a_new_folder::a", "processes-2"),
             ("crates/sdk/events: events", "signatures::a", "static"),
             (SIMULATOR, "l0::a", "seeds-1"),
