@@ -8,6 +8,7 @@ use futures::TryStreamExt;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
 use quipu_client::{Client, NewRecord, NewTopic, Record, Start, TimestampMs, partition_for_key};
 use quipu_testkit::{Cluster, until};
+use quipu_types::ErrorCode;
 
 use crate::cli::operator::{Ended, Operator};
 
@@ -61,6 +62,18 @@ impl Bench {
     async fn run(&self, line: &str) -> Result<Ended> {
         let line = line.replace('~', &self.operator.home().to_string_lossy());
         self.operator.run(&Vec::from_iter(line.split_whitespace())).await
+    }
+
+    /// Changes the saved progress of an import, as if it had crashed with records in flight.
+    fn mark_in_flight(&self) -> Result<()> {
+        for entry in fs::read_dir(self.operator.home())? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|it| it == "progress") {
+                let text = fs::read_to_string(&path)?;
+                fs::write(&path, text.replace(r#"flight":false"#, r#"flight": true"#))?;
+            }
+        }
+        Ok(())
     }
 
     /// The records by partition and offset, without the topic's name.
@@ -176,6 +189,7 @@ async fn a_continued_import_skips_the_stored_records_but_not_an_equal_one() -> R
     let path = bench.operator.home().join("numbers.jsonl");
     fs::write(&path, text)?;
     bench.run("import checked -f ~/numbers.jsonl").await?;
+    bench.mark_in_flight()?;
 
     // The corrected line equals both the line before it and the record of another producer.
     let foreign = NewRecord::new("checked", vec![0_u8, 0, 0, 0, 1, 2]).partition(0);
@@ -185,6 +199,30 @@ async fn a_continued_import_skips_the_stored_records_but_not_an_equal_one() -> R
 
     let stored = bench.records("checked").await?.into_iter().filter_map(|it| it.value);
     assert_eq!(Vec::from_iter(stored.map(|value| value[5])), [2, 2, 2, 6]);
+    let ends = bench.client.reader("checked").from(Start::Latest).find_starts().await?;
+    assert_eq!(Vec::from_iter(ends.into_values()), [4, 2], "each partition also has a fence");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_arrives_after_its_fence_is_not_stored() -> Result<()> {
+    let bench = Bench::start().await?;
+    let (earlier, id) = Box::pin(bench.client.producer().build_with_id()).await?;
+    earlier.publish(NewRecord::new("fees", "in time").partition(0)).await?;
+    let before = bench.records("fees").await?;
+
+    // An import that crashes after its fence sends it again.
+    for _ in 0..2 {
+        bench.client.producer().fence(id, "fees").await?;
+    }
+
+    // Only partition 0 knew the producer.
+    for partition in 0..3 {
+        let late = earlier.publish(NewRecord::new("fees", "late").partition(partition)).await;
+        let error = late.err().context("the late batch was stored")?;
+        assert_eq!(error.code(), Some(ErrorCode::ProducerFenced));
+    }
+    assert_eq!(bench.records("fees").await?, before);
     Ok(())
 }
 

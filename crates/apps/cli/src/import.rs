@@ -34,8 +34,6 @@ const ROUND_RECORDS: u64 = 10_000;
 const KEYS_MAX: usize = 2_000_000;
 /// How long an import that stops waits for the records in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the cluster gets to store the records that an earlier run has left in flight.
-const IN_FLIGHT_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs `quipu import`.
 pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
@@ -58,7 +56,7 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
         check(&client, args, &target, &file, &mut order).await.with_context(rejected)?;
         let mut merge = order.merge()?;
         progress_file.skip_stored(&mut merge)?;
-        let search = find_tail(&client, &target, &file, merge.clone(), &progress_file);
+        let search = find_tail(&client, args, &target, &file, merge.clone(), &progress_file);
         let tail = Box::pin(search).await?;
         check_repeats(args, tail.repeated_max)?;
 
@@ -178,6 +176,7 @@ fn read_record(file: &File, entry: Entry, target: &Target) -> anyhow::Result<New
 /// Searches the topic for the records that an earlier run had in flight, with which `merge` starts.
 async fn find_tail(
     client: &Client,
+    args: &ImportArgs,
     target: &Target,
     file: &File,
     mut merge: Merge<'_>,
@@ -189,12 +188,8 @@ async fn find_tail(
         tail.push(entry.line, &read_record(file, entry, target)?, target);
     }
 
-    if progress_file.saved.is_in_flight {
-        output::note(&format!(
-            "note: waiting {IN_FLIGHT_WAIT:?} for the records that were in flight. If the cluster \
-             takes longer, they are stored twice: press Ctrl-C unless it is healthy"
-        ));
-        tokio::time::sleep(IN_FLIGHT_WAIT).await;
+    if progress_file.saved.is_in_flight && !args.dry_run {
+        tail.fence(client, target, progress_file).await.context("stop the records in flight")?;
     }
     tail.search(client, target, progress_file).await.context("check which records are stored")?;
     Ok(tail)

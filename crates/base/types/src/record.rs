@@ -11,6 +11,7 @@
 mod builder;
 mod decode;
 mod error;
+mod fence;
 mod fields;
 mod gaps;
 mod header;
@@ -22,6 +23,7 @@ mod walk;
 pub use builder::BatchBuilder;
 pub use decode::{IndexedRecords, Inspection, RecordsIter};
 pub use error::{PushError, RecordError, RecordField};
+pub use fence::{FENCE_EPOCH, FENCE_KEY};
 pub use fields::{Record, RecordHeader};
 pub use header::{BatchHeader, Codec, HEADER_BYTES, TimestampType};
 pub use validate::{InvalidBatch, ValidatedBatch};

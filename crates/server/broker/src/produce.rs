@@ -354,6 +354,7 @@ impl Broker {
         // with its timestamp would be deleted too early.
         let now = self.node.cluster_time();
         let sent_bytes = entry.batch.bytes().len();
+        let has_erased = inspected.as_ref().is_ok_and(|it| it.without_erased.is_some());
         let batch = check::batch(entry.batch, inspected, &route.topic.config, acks, now)?;
         let is_expired = self.report_if_expired(&known.image, &route, &batch, now);
 
@@ -361,8 +362,7 @@ impl Broker {
         if topic.name.is_internal() && !is_written_by_node {
             return Err(ProduceError::Protected(topic.name.clone()));
         }
-        // A producer cannot send gaps, so they come from the inspection.
-        if batch.header().has_gaps() {
+        if has_erased {
             tracing::info!(
                 topic = %topic.name, partition = %partition.index,
                 "dropping dead letters or redrives of erased records"

@@ -11,8 +11,10 @@ use quipu_runtime::free_ports;
 use quipu_testkit::{
     GroupMember, KafkaConnection, TransactionRequest, TransactionalProducer, read_all,
 };
+use quipu_types::ProducerId;
 
 use super::connection::{denied, denied_unnamed};
+use super::consumers::client;
 use super::{EVENT, Site, requests};
 use crate::api::bad_input::batch::Batch;
 use crate::kafka::requests::*;
@@ -322,6 +324,11 @@ async fn a_producer_id_works_only_for_the_principal_that_received_it(site: &Site
     }
     let denials = site.client.admin().list_denials().await?.denials;
     ensure!(denials.iter().any(|it| it.principal == "other"), "{denials:?}");
+
+    let importer = client(site, "importer", &["publish:results"], &[]).await?;
+    let fenced = importer.producer().fence(ProducerId::new(id), "results").await;
+    ensure!(fenced.as_ref().is_err_and(quipu_client::Error::is_denied), "{fenced:?}");
+
     ensure!(append(&mut lab, "results", batch("lab-2", 0, 1)).await? == 2);
     let stored = read_all(&site.client, "results").await?.pop().and_then(|it| it.value);
     ensure!(stored.as_deref() == Some(b"lab-2".as_slice()), "{stored:?}");

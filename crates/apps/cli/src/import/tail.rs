@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use quipu_client::{Client, Error, NewRecord, OutOfRange, Record, TimestampMs, partition_for_key};
 use quipu_insight::extent::hidden_offsets;
+use quipu_types::ProducerId;
 use quipu_types::record::RecordHeader;
 
 use super::order::hash;
@@ -37,6 +38,8 @@ pub(super) struct Tail {
     pub(super) found: BTreeMap<u64, (u32, u64)>,
     /// How many of the other lines may be stored too.
     pub(super) repeated_max: u64,
+    /// Whether records in flight may be stored after the search, because they could not be fenced.
+    may_grow: bool,
 }
 
 impl Tail {
@@ -52,6 +55,27 @@ impl Tail {
         let timestamp = record.timestamp.filter(|_| target.keeps_times);
         self.expected.entry(sequence).or_default().push_back(Expected { line, content, timestamp });
         self.repeated_max += 1;
+    }
+
+    /// Fences the producer of the last run, so that none of its records is stored after the search.
+    /// That run has dealt with the one before it.
+    pub(super) async fn fence(
+        &mut self,
+        client: &Client,
+        target: &Target,
+        progress: &ProgressFile,
+    ) -> Result<(), Error> {
+        self.may_grow = true;
+        let Some(&id) = progress.producers.last() else { return Ok(()) };
+
+        match Box::pin(client.producer().fence(ProducerId::new(id), &target.name)).await {
+            Ok(()) => self.may_grow = false,
+            Err(error) if error.is_denied() => output::note(&format!(
+                "note: only the user of the last run can stop its records in flight: {error}"
+            )),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Reads the tails of the partitions.
@@ -104,7 +128,7 @@ impl Tail {
             }
         }
 
-        if !is_hidden && starts.len() == target.partitions as usize {
+        if !is_hidden && !self.may_grow && starts.len() == target.partitions as usize {
             self.repeated_max = self.repeated_max.min(out_of_order);
         }
         Ok(())

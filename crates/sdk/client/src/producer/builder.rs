@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use quipu_proto::v1;
 use quipu_types::limits::{BATCH_BYTES_MAX, PRODUCER_BATCHES_KEPT};
-use quipu_types::record::Codec;
+use quipu_types::record::{Codec, FENCE_EPOCH, FENCE_KEY};
 use quipu_types::{Acks, ProducerEpoch, ProducerId};
 
 use super::{Handle, Inbox, Producer, sender};
 use crate::call::Target;
 use crate::clock::FOREVER;
+use crate::record::NewRecord;
 use crate::shared::Shared;
 use crate::{Error, Result};
 
@@ -158,6 +159,25 @@ impl ProducerBuilder {
         Ok((self.build()?, id))
     }
 
+    /// Fences a producer id in all partitions of a topic. Once this has succeeded, they store no
+    /// further batch with that id. It can be repeated, and is denied for another principal's id.
+    #[doc(hidden)]
+    pub async fn fence(mut self, id: ProducerId, topic: &str) -> Result<()> {
+        self.config.first_identity = Some((id, FENCE_EPOCH));
+        let producer = self.idempotent(true).compression(Codec::None).build()?;
+        let partitions = Box::pin(producer.prepare(topic)).await?;
+
+        let mut deliveries = Vec::new();
+        for partition in 0..partitions {
+            let fence = NewRecord::tombstone(topic, FENCE_KEY).partition(partition);
+            deliveries.push(Box::pin(producer.enqueue(fence)).await?);
+        }
+        for delivery in deliveries {
+            delivery.await?;
+        }
+        Ok(())
+    }
+
     /// Starts the producer. Call it within a tokio runtime.
     ///
     /// # Errors
@@ -182,6 +202,13 @@ impl ProducerBuilder {
 }
 
 impl Config {
+    /// Whether the producer must fail rather than change its id or epoch. Only the coordinator
+    /// raises the epoch of a transactional id, and a fence would become an ordinary record.
+    pub(super) fn has_fixed_identity(&self) -> bool {
+        let sends_fences = self.first_identity.is_some_and(|(_, epoch)| epoch == FENCE_EPOCH);
+        self.transactional.is_some() || sends_fences
+    }
+
     fn validate(&self) -> Result<()> {
         let check_range = |name: &str, value: usize, min: usize, max: usize| {
             if (min..=max).contains(&value) {

@@ -34,8 +34,9 @@ pub(super) fn batch(
     // An error of the inspection is returned last, so that an invalid header takes precedence.
     let batch = inspected.as_mut().ok().and_then(Findings::take_replacement).unwrap_or(batch);
     let header_check = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
-    // This batch has gaps, which the check of the header forbids for producers.
+    // These batches have gaps, which the check of the header forbids for producers.
     let batch = inspected.as_mut().ok().and_then(|it| it.without_erased.take()).unwrap_or(batch);
+    let batch = if batch.is_fence() { batch.to_stored_fence() } else { batch };
     let batch = match (header_check, config.timestamp_type) {
         // The leader's time replaces the producer's timestamps.
         (Ok(()) | Err(InvalidBatch::FutureTimestamp { .. }), TimestampType::LogAppend) => {

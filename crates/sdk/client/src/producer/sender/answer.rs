@@ -182,8 +182,8 @@ impl Sender {
 
         // A producer id is denied if the client now logs in as another principal. The partition
         // then continues as after a sequence gap, with a new id.
-        let is_transactional = self.config.transactional.is_some();
-        let denied_id = if is_transactional { None } else { error.denied_producer_id() };
+        let is_fixed = self.config.has_fixed_identity();
+        let denied_id = if is_fixed { None } else { error.denied_producer_id() };
         if let Some(id) = denied_id {
             if partition.last_identity.is_some_and(|(last_id, _)| last_id == id) {
                 partition.last_identity = None;

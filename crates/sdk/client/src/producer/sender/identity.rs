@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use quipu_proto::v1;
+use quipu_types::record::FENCE_EPOCH;
 use quipu_types::{ProducerEpoch, ProducerId};
 use tokio::sync::mpsc;
 
@@ -56,9 +57,7 @@ impl Sender {
     /// for a new id, or if its batches have failed instead.
     pub(super) fn assign_identity(&mut self, key: Key) -> bool {
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
-        let is_transactional = self.config.transactional.is_some();
-        // Only the coordinator raises the epoch of a transactional id, so a gap is a failure.
-        if is_transactional && partition.last_identity.is_some() {
+        if self.config.has_fixed_identity() && partition.last_identity.is_some() {
             let error = partition.last_error.clone().unwrap_or(Error::Closed);
             self.fail_all(key, |effect| with_effect(error.clone(), effect));
             return false;
@@ -131,7 +130,7 @@ fn next_identity(
     if quipu_failpoint::is_planted("plant.client.epoch-reused") {
         return last_identity;
     }
-    match epoch.get().checked_add(1) {
+    match epoch.get().checked_add(1).filter(|next| *next < FENCE_EPOCH.get()) {
         Some(epoch) => Some((id, ProducerEpoch::new(epoch))),
         None => newest.filter(|(newer, _)| *newer != id),
     }
@@ -172,7 +171,7 @@ mod tests {
             at(7, 4),
             "late batches of the old id stay fenced"
         );
-        assert_eq!(next_identity(at(7, i16::MAX), at(7, 0)), None, "a new id is needed");
-        assert_eq!(next_identity(at(7, i16::MAX), at(9, 0)), at(9, 0));
+        assert_eq!(next_identity(at(7, i16::MAX - 1), at(7, 0)), None, "a new id is needed");
+        assert_eq!(next_identity(at(7, i16::MAX - 1), at(9, 0)), at(9, 0));
     }
 }
