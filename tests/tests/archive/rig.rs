@@ -36,7 +36,7 @@ pub(crate) fn archived(topic: NewTopic) -> NewTopic {
 
 /// A segment whose records have this timestamp is sealed without waiting for `segment-time`.
 pub(crate) fn an_hour_ago() -> TimestampMs {
-    TimestampMs::new(Clock::system().wall().get() - 3_600_000)
+    TimestampMs::new(Clock::system().wall_ms() - 3_600_000)
 }
 
 /// `value-N`, padded with dots.
