@@ -95,6 +95,8 @@ pub const GROUP_MEMBERS_MAX: usize = 5_000;
 pub const GROUP_MEMBER_BYTES_MAX: usize = 64 << 20;
 /// Maximum size of the members of all native groups of a shard. Every replica keeps them in memory.
 pub const SHARD_MEMBER_BYTES_MAX: usize = 128 << 20;
+/// Maximum size of one user's members in the native groups of a shard. It allows one full group.
+pub const USER_MEMBER_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of consumer groups per shard. All of them are kept in memory.
 pub const GROUPS_PER_SHARD_MAX: usize = 20_000;
 /// Maximum number of transactional ids per shard. All of them are kept in memory.

@@ -15,13 +15,13 @@ use std::time::Duration;
 use quipu_group_state::classic::Rejection;
 use quipu_group_state::{
     Group, GroupEpoch, GroupName, KafkaSubscription, Leave, LeaveReason, Member, MemberId,
-    Subscribed,
+    Subscribed, user_of,
 };
 use quipu_shard::Shard;
 use quipu_types::{PartitionId, TopicId, dead_letters};
 
 use crate::classic::{Leadership, MemberIds};
-use crate::membership::{member_id, user_of};
+use crate::membership::member_id;
 use crate::waiting::KafkaProtocol;
 use crate::worker::Change;
 use crate::{Coordinator, GroupError, Subscription, TopicSelection};

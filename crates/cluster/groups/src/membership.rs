@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, Shared};
 use quipu_consensus::RaftGroupStatus;
 use quipu_group_state::{
     Assignment, Assignor, Confirmation, GroupEpoch, GroupName, Join, KafkaSubscription, Leave,
-    LeaveReason, MemberId, Refusal, Subscribed,
+    LeaveReason, MemberId, Refusal, Subscribed, user_of,
 };
 use quipu_metadata::Image;
 use quipu_node::error::RouteError;
@@ -175,11 +175,6 @@ fn check_bounds(
         actual: u64::from(actual),
         bounds: format!("{min} to {max}, or 0 for the default"),
     })
-}
-
-/// The user in a member's `user@host`. It is empty without a login.
-pub(crate) fn user_of(host: &str) -> &str {
-    host.rsplit_once('@').map_or("", |(user, _)| user)
 }
 
 pub(crate) fn member_id(field: &'static str, given: &str) -> Result<MemberId, GroupError> {

@@ -24,6 +24,7 @@ pub use assignment::Assignment;
 use assignment::AssignmentCache;
 pub use ownership::Owner;
 pub use positions::CommittedOffset;
+pub(crate) use size::MemberBytes;
 use staging::Staged;
 use subscription::Subscription;
 pub(crate) use update::Update;

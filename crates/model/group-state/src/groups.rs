@@ -8,7 +8,7 @@ use quipu_types::{Term, TimestampMs, TopicId, dead_letters, limits};
 
 use crate::classic::{SavedGroup, SavedGroups};
 use crate::command::{Answer, Command, Outcome};
-use crate::group::{Group, Update};
+use crate::group::{Group, MemberBytes, Update};
 use crate::refusal::Refusal;
 use crate::row::{self, Document, FloorRow, GroupRow};
 use crate::transactions::Transactions;
@@ -19,7 +19,7 @@ use crate::{GroupEpoch, GroupName, InvalidRow, RowKey, claim};
 pub struct Groups {
     groups: BTreeMap<GroupName, Group>,
     /// The size of the members of all `groups`.
-    member_bytes: usize,
+    member_bytes: MemberBytes,
     classic: SavedGroups,
     transactions: Transactions,
     /// The highest epoch of any deleted group. A new group starts at this epoch, so that it
@@ -63,7 +63,7 @@ impl Groups {
         }
 
         Ok(Self {
-            member_bytes: groups.values().map(Group::member_bytes).sum(),
+            member_bytes: MemberBytes::of(groups.values()),
             groups,
             classic: SavedGroups::new(classic),
             transactions: Transactions::new(transactional_ids),
@@ -96,9 +96,9 @@ impl Groups {
                 let update = Update { joins, leaves, subscriptions, topics, image };
                 let if_missing =
                     if update.joins.is_empty() { IfMissing::Reject } else { IfMissing::Create };
-                let shard_bytes = self.member_bytes;
+                let shard_bytes = self.member_bytes.clone();
                 let epoch = self.change_members(now, &group, if_missing, |state, name| {
-                    state.check_size(&update, shard_bytes)?;
+                    state.check_size(&update, &shard_bytes)?;
                     state.update(name, now, update)
                 })?;
                 Ok(Outcome::Updated { epoch })
@@ -219,9 +219,10 @@ impl Groups {
         if_missing: IfMissing,
         change: impl FnOnce(&mut Group, &GroupName) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let other_bytes = self.member_bytes - self.group(name).map_or(0, Group::member_bytes);
+        let before = MemberBytes::of(self.group(name));
         let outcome = self.change(now, name.clone(), if_missing, change)?;
-        self.member_bytes = other_bytes + self.group(name).map_or(0, Group::member_bytes);
+        let after = MemberBytes::of(self.group(name));
+        self.member_bytes.replace(before, after);
         Ok(outcome)
     }
 
@@ -365,7 +366,7 @@ impl Groups {
         let Document { floor, group: groups, classic, transactions, .. } = document;
         let classic = SavedGroups::new(classic);
         let transactions = Transactions::new(transactions);
-        let member_bytes = groups.values().map(Group::member_bytes).sum();
+        let member_bytes = MemberBytes::of(groups.values());
         Ok(Self { groups, member_bytes, classic, transactions, floor, stale_keys: BTreeSet::new() })
     }
 

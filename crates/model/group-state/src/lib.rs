@@ -45,7 +45,7 @@ pub use command::{
 };
 pub use group::{Assignment, CommittedOffset, Group, GroupState, Owner};
 pub use groups::Groups;
-pub use member::Member;
+pub use member::{Member, user_of};
 pub use name::{GroupEpoch, GroupName, InvalidGroupName, InvalidMemberId, MemberId};
 pub use position_change::{Position, PositionChanges};
 pub use refusal::Refusal;

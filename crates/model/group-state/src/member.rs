@@ -29,6 +29,12 @@ pub struct Member {
     kafka: Option<KafkaSubscription>,
 }
 
+/// The user in a member's `user@host`. It is empty without a login.
+#[must_use]
+pub fn user_of(host: &str) -> &str {
+    host.rsplit_once('@').map_or("", |(user, _)| user)
+}
+
 impl Member {
     pub(crate) fn new(join: Join, joined: GroupEpoch) -> Self {
         Self {
@@ -93,6 +99,12 @@ impl Member {
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// The user that it belongs to. It is empty without a login.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        user_of(&self.host)
     }
 
     /// The topics that it subscribed to by name.

@@ -124,6 +124,13 @@ pub enum Refusal {
         /// The maximum size of a shard's members.
         limit: usize,
     },
+    /// One user's members in the shard's groups would need too much memory.
+    #[error("this user's members on the shard would exceed {limit} bytes: stop unused consumers")]
+    #[op(GroupFull)]
+    UserTooLarge {
+        /// The maximum size of a user's members on a shard.
+        limit: usize,
+    },
     /// The shard has too many groups.
     #[error("the shard has reached its limit of {limit} consumer groups: delete unused groups")]
     #[op(GroupFull)]

@@ -109,3 +109,22 @@ fn the_size_of_members_is_limited_per_group_and_per_shard() {
     assert!(groups.apply(TimestampMs::new(0), fence).0.is_ok());
     assert!(update_group(&mut groups, "c", large(1), Vec::new()).0.is_ok());
 }
+
+#[test]
+fn one_user_cannot_fill_a_shard() {
+    let limit = limits::USER_MEMBER_BYTES_MAX;
+    let enter = |groups: &mut Groups, name: &str, host: &str| {
+        let patterns = vec!["x".repeat(limit / 2)];
+        let large = Join { host: host.to_owned(), patterns, ..join(1, None, None) };
+        update_group(groups, name, vec![large], Vec::new()).0.err()
+    };
+
+    let groups = &mut Groups::default();
+    assert_eq!(enter(groups, "a", "eve@10.0.0.1"), None);
+    assert_eq!(enter(groups, "b", "eve@10.0.0.2"), Some(Refusal::UserTooLarge { limit }));
+    assert_eq!(enter(groups, "b", "ana@10.0.0.1"), None);
+
+    let fence = Command::Reset { group: group("a"), offsets: Vec::new(), fence: true };
+    assert!(groups.apply(TimestampMs::new(0), fence).0.is_ok());
+    assert_eq!(enter(groups, "c", "eve@10.0.0.2"), None);
+}

@@ -190,7 +190,8 @@ fn consumer_protocol() -> String {
          These rules apply to groups with \
          [`group.protocol=consumer`](../how-to/kafka-group-protocol.md) (KIP-848):\n\n\
          - A group has at most {} members. With their subscriptions, they take at most {} MiB, \
-         and those of all groups of a shard {} MiB. A further member gets error 81.\n\
+         and those of all groups of a shard {} MiB, of which one user gets at most {} MiB. \
+         A further member gets error 81.\n\
          - A member id has 1 to {} characters from `A-Z a-z 0-9 . _ - + / =`. A member \
          subscribes to at most {} topics by name. Otherwise it gets error 42, as it does for an \
          invalid topic name.\n\
@@ -208,6 +209,7 @@ fn consumer_protocol() -> String {
         limits::GROUP_MEMBERS_MAX,
         limits::GROUP_MEMBER_BYTES_MAX >> 20,
         limits::SHARD_MEMBER_BYTES_MAX >> 20,
+        limits::USER_MEMBER_BYTES_MAX >> 20,
         limits::MEMBER_ID_BYTES_MAX,
         limits::SUBSCRIPTION_TOPICS_MAX,
         limits::SUBSCRIPTION_PATTERN_BYTES_MAX,
