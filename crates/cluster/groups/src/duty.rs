@@ -9,7 +9,7 @@ use quipu_types::ShardId;
 use tokio::sync::mpsc;
 
 use crate::classic::ShardStorage;
-use crate::{Coordinator, keeper, meter, transactions, worker};
+use crate::{Coordinator, keeper, meter, refresher, transactions, worker};
 
 impl ShardDuty for Coordinator {
     /// Starts the coordinator tasks of a shard. They stop with the shard's other tasks.
@@ -28,6 +28,11 @@ impl ShardDuty for Coordinator {
             "group-keeper",
             OnExit::StopNode,
             keeper::run(Arc::clone(&self), shard.clone()),
+        );
+        tasks.spawn(
+            "group-refresher",
+            OnExit::StopNode,
+            refresher::run(Arc::clone(&self), shard.clone()),
         );
         transactions::start(&self, shard, tasks);
         tasks.spawn("group-meter", OnExit::StopNode, meter::run(self, shard.clone()));

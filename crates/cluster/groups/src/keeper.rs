@@ -1,23 +1,18 @@
-//! Periodic work for the groups of one shard: expiring sessions, picking up new topics, and
-//! expiring positions.
+//! Periodic work for the groups of one shard: expiring sessions and positions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quipu_group_state::{
-    Command, Group, GroupName, Leave, LeaveReason, Member, Outcome, Refusal, Subscribed,
-};
-use quipu_metadata::Image;
+use quipu_group_state::{Command, GroupName, Leave, LeaveReason, Member, Outcome, Refusal};
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{MetadataVersion, Term, TopicId, TopicName, dead_letters};
+use quipu_types::{Term, TopicId, dead_letters};
 
 use crate::classic::{Leadership, has_native_members};
 use crate::session::{Overdue, SessionLimits, Timers};
-use crate::subscription::resolve;
 use crate::worker::Change;
 use crate::{Coordinator, GroupError};
 
@@ -57,8 +52,6 @@ struct LeaderState {
     since: Duration,
     ticked_at: Duration,
     swept_at: Duration,
-    /// The version of the image with which all subscriptions are known to agree.
-    refreshed_for: Option<MetadataVersion>,
 }
 
 /// A member that is to be removed.
@@ -93,13 +86,7 @@ impl Keeper {
         if has_missed_heartbeats {
             let same_term = self.leader.as_ref().filter(|leader| leader.term == term);
             let since = same_term.map_or(now, |leader| leader.since);
-            self.leader = Some(LeaderState {
-                term,
-                since,
-                ticked_at: now,
-                swept_at: now,
-                refreshed_for: None,
-            });
+            self.leader = Some(LeaderState { term, since, ticked_at: now, swept_at: now });
         }
         let timers = if has_missed_heartbeats { Timers::Restart } else { Timers::Continue };
 
@@ -113,14 +100,10 @@ impl Keeper {
         }
 
         self.expire_members(now, timers).await;
-        self.refresh_subscriptions().await;
 
         let Some(leader) = &mut self.leader else { return };
         if now.saturating_sub(leader.swept_at) >= SWEEP_INTERVAL {
             leader.swept_at = now;
-            // Force another refresh of the subscriptions, because a join that was in flight during
-            // the last refresh may have been resolved against an older metadata image.
-            leader.refreshed_for = None;
             self.coordinator.classic.delete_unused(leadership);
             self.coordinator.waiting.prune(now);
             self.renew_dead_letter_group().await;
@@ -183,59 +166,6 @@ impl Keeper {
             Err(error) => {
                 tracing::warn!(group = group.as_str(), %member, %error, "cannot remove the expired member")
             }
-        }
-    }
-
-    /// Updates subscriptions for new topics that match their names or patterns, and for changed
-    /// partition counts.
-    async fn refresh_subscriptions(&mut self) {
-        let image = self.coordinator.node.image();
-        if self.leader.as_ref().is_none_or(|leader| leader.refreshed_for == Some(image.version)) {
-            return;
-        }
-
-        // Applying entries is blocked while the groups are being read, so only collect the patterns
-        // here and match them afterwards.
-        let patterns: Vec<Vec<String>> = self.shard.groups().read(|groups| {
-            let lists: BTreeSet<&[String]> = groups
-                .names()
-                .filter_map(|name| groups.group(name))
-                .flat_map(Group::members)
-                .map(Member::patterns)
-                .collect();
-            lists.into_iter().map(<[String]>::to_vec).collect()
-        });
-
-        let mut matches = Matches::new();
-        for patterns in patterns {
-            let topics = self.coordinator.patterns.topics(&patterns, &image).await;
-            matches.insert(patterns, topics.ok());
-        }
-
-        let mut changes = Vec::new();
-        let mut covers_all_members = true;
-        for name in self.names() {
-            self.shard.groups().read(|groups| {
-                let Some(group) = groups.group(&name) else { return };
-                // Members that joined in the meantime are handled on the next tick.
-                covers_all_members &=
-                    group.members().all(|member| matches.contains_key(member.patterns()));
-                changes.extend(changes_of(&name, group, &image, &matches));
-            });
-        }
-
-        let updates = changes.into_iter().map(async |(group, change)| {
-            let result = self.coordinator.change_group(&self.shard, &group, change).await;
-            result.inspect_err(|error| {
-                tracing::warn!(group = group.as_str(), %error, "cannot refresh the group's topics yet");
-            })
-        });
-
-        // Mark the image as handled only if every change succeeded, so that failures are retried.
-        let results = join_all(updates).await;
-        let is_done = covers_all_members && results.iter().all(Result::is_ok);
-        if is_done && let Some(leader) = &mut self.leader {
-            leader.refreshed_for = Some(image.version);
         }
     }
 
@@ -322,55 +252,4 @@ impl Keeper {
             Err(error) => tracing::debug!(%error, "cannot remove expired positions yet"),
         }
     }
-}
-
-/// The topics that each list of patterns matches in one image. `None` if the patterns no longer
-/// compile.
-type Matches = BTreeMap<Vec<String>, Option<Arc<[TopicId]>>>;
-
-/// The changes that a metadata image causes in a group.
-fn changes_of(
-    name: &GroupName,
-    group: &Group,
-    image: &Image,
-    matches: &Matches,
-) -> Vec<(GroupName, Change)> {
-    let mut changes = Vec::new();
-    // If this node's metadata image is older than the image that the group was resolved against,
-    // change nothing until this node has caught up.
-    if image.version < group.image() {
-        return changes;
-    }
-
-    // Most members have the same subscription, so resolve each distinct one once.
-    let mut lists: BTreeMap<(&[TopicName], &[String]), Vec<TopicId>> = BTreeMap::new();
-    for member in group.members() {
-        let Some(Some(matched)) = matches.get(member.patterns()) else { continue };
-        let resolved = lists
-            .entry((member.topics(), member.patterns()))
-            .or_insert_with(|| resolve(member.topics(), matched, image));
-        if resolved != member.resolved() {
-            let subscribed = Subscribed {
-                member: member.id().clone(),
-                topics: member.topics().to_vec(),
-                patterns: member.patterns().to_vec(),
-                resolved: resolved.clone(),
-                kafka: None,
-            };
-            changes.push((name.clone(), Change::Subscribe(subscribed)));
-        }
-    }
-
-    let has_new_partitions = group.topics().iter().any(|(topic, count)| {
-        image.topic_by_id(topic).is_some_and(|record| record.partitions.len() > *count as usize)
-    });
-    // The group may lack a subscribed topic, because a command that was computed while another
-    // command was in flight may have omitted it.
-    let is_missing =
-        |topic: &TopicId| image.topic_by_id(topic).is_some() && !group.topics().contains_key(topic);
-    let is_incomplete = lists.values().flatten().any(is_missing);
-    if changes.is_empty() && (is_incomplete || has_new_partitions) {
-        changes.push((name.clone(), Change::Recount));
-    }
-    changes
 }

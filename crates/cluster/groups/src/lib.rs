@@ -3,8 +3,8 @@
 //!
 //! Decisions are replicated ([`quipu_group_state`]), but heartbeat times are not, so a new
 //! coordinator grants every member a full session timeout. Each shard has one task that turns
-//! changes into commands (`worker`), one that handles timeouts (`keeper`), and one that measures
-//! lag (`meter`).
+//! changes into commands (`worker`), one that handles timeouts (`keeper`), one that picks up new
+//! topics (`refresher`), and one that measures lag (`meter`).
 //!
 //! Groups that use Kafka's classic protocol are replicated in another way; see [`classic`].
 //! Clients of Kafka's newer protocol are native members; see [`heartbeat`].
@@ -33,6 +33,7 @@ mod membership;
 mod meter;
 mod offsets;
 mod patterns;
+mod refresher;
 mod session;
 mod subscription;
 pub mod transactions;

@@ -308,8 +308,7 @@ impl Coordinator {
         patterns: &[String],
     ) -> Result<Vec<TopicName>, GroupError> {
         let image = self.node.image();
-        let matched =
-            self.patterns.topics_throttled(user, patterns, &image, &self.node.clock).await?;
+        let matched = self.patterns.topics(user, patterns, &image, &self.node.clock).await?;
         Ok(matched.iter().filter_map(|id| Some(image.topic_by_id(id)?.name.clone())).collect())
     }
 
@@ -321,8 +320,7 @@ impl Coordinator {
     ) -> Result<Vec<TopicId>, GroupError> {
         let image = self.node.image();
         let patterns = &self.patterns;
-        let matched =
-            patterns.topics_throttled(user, &wanted.patterns, &image, &self.node.clock).await?;
+        let matched = patterns.topics(user, &wanted.patterns, &image, &self.node.clock).await?;
         Ok(subscription::resolve(&wanted.topics, &matched, &image))
     }
 }

@@ -67,22 +67,11 @@ impl Patterns {
 
     /// The topics that match any of the patterns, sorted. Internal topics never match.
     ///
+    /// Calls are serialized and throttled. Users take turns, however many calls each of them makes.
+    ///
     /// # Errors
     /// `InvalidSubscription`, which identifies the invalid pattern.
     pub(crate) async fn topics(
-        &self,
-        patterns: &[String],
-        image: &Arc<Image>,
-    ) -> Result<Arc<[TopicId]>, GroupError> {
-        self.lookup(patterns, image, None).await
-    }
-
-    /// Like [`Self::topics`], for patterns that a member submits. These calls are serialized and
-    /// throttled. Users take turns, however many calls each of them makes.
-    ///
-    /// # Errors
-    /// The same as for `topics`.
-    pub(crate) async fn topics_throttled(
         &self,
         user: &str,
         patterns: &[String],
@@ -95,9 +84,14 @@ impl Patterns {
 
         let _turn = self.queue_of(user).lock_owned().await;
         let next = Arc::clone(&self.next).lock_owned().await;
+        // An earlier call may have had the same patterns.
+        if let Some(topics) = self.cached_topics(patterns, image) {
+            return Ok(topics);
+        }
+
         tokio::time::sleep(next.saturating_sub(clock.monotonic())).await;
         let permit = Permit { next, clock: clock.clone(), started_at: clock.monotonic() };
-        self.lookup(patterns, image, Some(permit)).await
+        self.match_topics(patterns, image, permit).await
     }
 
     fn queue_of(&self, user: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -108,7 +102,12 @@ impl Patterns {
         queue
     }
 
-    fn cached_topics(&self, patterns: &[String], image: &Image) -> Option<Arc<[TopicId]>> {
+    /// The result of [`Self::topics`], if it is known without matching.
+    pub(crate) fn cached_topics(
+        &self,
+        patterns: &[String],
+        image: &Image,
+    ) -> Option<Arc<[TopicId]>> {
         if patterns.is_empty() {
             return Some(Arc::default());
         }
@@ -118,18 +117,14 @@ impl Patterns {
             .map(|entry| Arc::clone(&entry.topics))
     }
 
-    /// Returns the topics that match the patterns, from the cache or by matching them on a blocking
-    /// thread. `permit` is dropped once that work is done.
-    async fn lookup(
+    /// Matches the patterns on a blocking thread, and caches the result. `permit` is dropped once
+    /// that work is done.
+    async fn match_topics(
         &self,
         patterns: &[String],
         image: &Arc<Image>,
-        permit: Option<Permit>,
+        permit: Permit,
     ) -> Result<Arc<[TopicId]>, GroupError> {
-        if let Some(topics) = self.cached_topics(patterns, image) {
-            return Ok(topics);
-        }
-
         let compiled = self.entries().get(patterns).map(|entry| entry.compiled.clone());
         let texts = patterns.to_vec();
         let image = Arc::clone(image);
@@ -261,7 +256,7 @@ mod tests {
         let patterns = texts(&["a.*", "b"]);
         let clock = Clock::fixed(0);
         let first = Arc::new(Image::default());
-        assert!(cache.topics_throttled("ana", &patterns, &first, &clock).await.is_ok());
+        assert!(cache.topics("ana", &patterns, &first, &clock).await.is_ok());
         // Cache the compiled set under a pattern that cannot compile. From now on only a cache hit
         // can succeed.
         let compiled = cache.entries().remove(&patterns).expect("kept");
@@ -271,7 +266,7 @@ mod tests {
         next.version = MetadataVersion::new(7);
         let next = Arc::new(next);
         for image in [&first, &next, &next] {
-            assert!(cache.topics(&broken, image).await.is_ok());
+            assert!(cache.topics("ana", &broken, image, &clock).await.is_ok());
         }
         assert_eq!(cache.entries()[&broken].image, next.version);
     }
@@ -286,16 +281,11 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         drop(permit);
         let started_at = clock.monotonic();
-        assert!(cache.topics_throttled("ana", &texts(&["a"]), &image, &clock).await.is_ok());
+        assert!(cache.topics("ana", &texts(&["a"]), &image, &clock).await.is_ok());
         assert!(clock.monotonic() - started_at >= Duration::from_secs(6));
         let started_at = clock.monotonic();
-        assert!(cache.topics_throttled("ana", &texts(&["a"]), &image, &clock).await.is_ok());
-        assert!(cache.topics(&texts(&["b"]), &image).await.is_ok());
-        assert_eq!(
-            clock.monotonic(),
-            started_at,
-            "cached patterns and the node's own lookups are not throttled"
-        );
+        assert!(cache.topics("ana", &texts(&["a"]), &image, &clock).await.is_ok());
+        assert_eq!(clock.monotonic(), started_at, "cached patterns are not throttled");
     }
 
     #[tokio::test(start_paused = true)]
@@ -307,7 +297,7 @@ mod tests {
 
         let served = Mutex::new(Vec::new());
         let submit = async |user: &'static str| {
-            assert!(cache.topics_throttled(user, &texts(&["("]), &image, &clock).await.is_err());
+            assert!(cache.topics(user, &texts(&["("]), &image, &clock).await.is_err());
             served.lock().push(user);
         };
         let calls = [submit("eve"), submit("eve"), submit("eve"), submit("ana")];
@@ -319,8 +309,9 @@ mod tests {
     async fn few_subscriptions_are_kept() {
         let cache = Patterns::default();
         let image = Arc::new(Image::default());
+        let clock = Clock::fixed(0);
         for number in 0..3 * CACHED_MAX {
-            assert!(cache.topics(&[number.to_string()], &image).await.is_ok());
+            assert!(cache.topics("ana", &[number.to_string()], &image, &clock).await.is_ok());
             assert!((1..=CACHED_MAX).contains(&cache.entries().len()));
         }
     }

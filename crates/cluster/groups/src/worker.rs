@@ -186,14 +186,14 @@ async fn propose(
     group: &GroupName,
     changes: &[Change],
 ) -> Result<(), GroupError> {
-    let command = build_command(coordinator, shard, group, changes).await?;
+    let command = build_command(coordinator, shard, group, changes)?;
     let started_at = coordinator.node.clock.monotonic();
     coordinator.propose_own(shard, &command).await?;
     coordinator.record_write_time(started_at);
     Ok(())
 }
 
-async fn build_command(
+fn build_command(
     coordinator: &Coordinator,
     shard: &Shard,
     group: &GroupName,
@@ -226,8 +226,7 @@ async fn build_command(
         return Ok(Command::Confirm { group, confirmations });
     }
 
-    // Resolve subscriptions here and not when they are queued, so that the whole command is based
-    // on one image.
+    // Resolve the subscriptions again, because the image may have changed since they were queued.
     let image = coordinator.node.image();
     let joined = joins.iter_mut().map(|join| (&join.topics, &join.patterns, &mut join.resolved));
     let changed = subscriptions
@@ -238,9 +237,9 @@ async fn build_command(
     let mut bytes = 0;
     let limit = limits::GROUP_COMMAND_BYTES_MAX;
     for (topics, patterns, resolved) in subscribed {
-        // If the patterns can no longer be matched, keep the topics that were submitted with the
-        // change.
-        if let Ok(matched) = coordinator.patterns.topics(patterns, &image).await {
+        // Matching here would stall all groups of the shard. Without a cached result, the submitted
+        // topics stay, and `refresher` corrects them if they are outdated.
+        if let Some(matched) = coordinator.patterns.cached_topics(patterns, &image) {
             *resolved = subscription::resolve(topics, &matched, &image);
         }
         // Check the size as the topics are resolved, to bound memory use: each of a thousand
