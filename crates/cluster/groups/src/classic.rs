@@ -18,7 +18,7 @@ mod view;
 use futures::future::join_all;
 use quipu_group_state::{Group, GroupName, Member, Refusal, classic};
 use quipu_shard::Shard;
-use quipu_types::dead_letters;
+use quipu_types::{TopicName, dead_letters};
 
 use crate::waiting::KafkaProtocol;
 use crate::{Coordinator, GroupError};
@@ -162,6 +162,16 @@ impl Coordinator {
             Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
             instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
         })
+    }
+
+    /// The topics to which a classic consumer subscribes, if this node coordinates its group.
+    #[must_use]
+    pub fn classic_topics_of(&self, group: &str, member: &str) -> Option<Vec<TopicName>> {
+        let (group, shard) = self.coordinated(group).ok()?;
+        let member = MemberId::new(member).ok()?;
+        let key = (Leadership::of(&shard), &group);
+        let subscription = self.classic.read(key, |classic| classic.subscription_of(&member))??;
+        consumer::subscribed_topics(&subscription)
     }
 
     /// The hosts of the members, classic or native, that have this member id or this instance id.

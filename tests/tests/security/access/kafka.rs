@@ -39,6 +39,7 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         only_its_principal_acts_as_a_member_on_both_ports
         only_its_principal_acts_as_a_member_of_the_consumer_protocol
         a_heartbeat_subscribes_only_to_permitted_topics
+        a_classic_member_needs_subscribe_to_join_and_to_stay
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
         a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
     }
@@ -526,5 +527,36 @@ async fn a_heartbeat_subscribes_only_to_permitted_topics(site: &Site) -> Result<
     let mut again = GroupMember::new("ushers", "first", &[]);
     again.regex = Some("none".to_owned());
     ensure!(kafka.attempt(&again.full()).await? == KafkaError::TopicAuthorizationFailed);
+    Ok(())
+}
+
+async fn a_classic_member_needs_subscribe_to_join_and_to_stay(site: &Site) -> Result<()> {
+    const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x07secrets\xff\xff\xff\xff";
+    site.set_rules("porter", &["join:porters", "subscribe:secrets"], &[]).await?;
+    let mut kafka = log_in(site, "porter", &site.token("porter").await?).await?;
+    let group = || "porters".to_owned();
+    let range = JoinGroupRequestProtocol { name: "range".into(), metadata: SUBSCRIPTION.into() };
+    let join = JoinGroupRequest {
+        group_id: group(),
+        session_timeout_ms: 120_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![range],
+        ..<_>::default()
+    };
+    let JoinGroupResponse { member_id, generation_id, .. } = kafka.call(3, join.clone()).await?;
+    let id = || member_id.clone();
+    let sync =
+        SyncGroupRequest { group_id: group(), member_id: id(), generation_id, ..<_>::default() };
+    let beat =
+        HeartbeatRequest { group_id: group(), member_id: id(), generation_id, ..<_>::default() };
+    ensure!(kafka.call(3, sync.clone()).await?.error_code == KafkaError::None);
+
+    site.set_rules("porter", &["join:porters"], &[]).await?;
+    let codes = [
+        kafka.call(3, sync).await?.error_code,
+        kafka.call(3, beat).await?.error_code,
+        kafka.call(3, join).await?.error_code,
+    ];
+    ensure!(codes == [KafkaError::GroupAuthorizationFailed; 3], "{codes:?}");
     Ok(())
 }

@@ -25,6 +25,7 @@ async fn rules_allow_what_they_name_and_nothing_else() -> Result<()> {
         lists_show_only_what_is_allowed
         no_id_alias_or_policy_reveals_the_name_of_a_topic
         a_deleted_role_ends_a_long_poll_and_a_membership
+        a_member_that_loses_subscribe_is_cut_off_and_cannot_resume
         names_match_exactly
         group_names_are_taken_literally
         placeholders_stand_for_the_caller
@@ -161,6 +162,21 @@ async fn a_deleted_role_ends_a_long_poll_and_a_membership(site: &Site) -> Result
     denied_unnamed(fetches.next::<FetchRequest>().await, "subscribe")?;
     appends.send(&requests::produce(&[&id]))?;
     denied_unnamed(appends.next::<ProduceRequest>().await, "publish")?;
+    Ok(())
+}
+
+async fn a_member_that_loses_subscribe_is_cut_off_and_cannot_resume(site: &Site) -> Result<()> {
+    site.topic("shifts").await?;
+    let warden = site.user("warden", &["join:wardens", "subscribe:shifts"], &[]).await?;
+    let join = requests::join("wardens", "shifts");
+    let mut member = warden.open::<JoinRequest>().await?;
+    member.send(&join)?;
+    let epoch = member.next::<JoinRequest>().await?.epoch;
+
+    site.set_rules("warden", &["join:wardens"], &[]).await?;
+    let ended = tokio::time::timeout(PROMPT, member.failure::<JoinRequest>()).await?;
+    denied(ended, "subscribe:shifts")?;
+    denied(warden.call(JoinRequest { epoch, ..join }).await, "subscribe:shifts")?;
     Ok(())
 }
 

@@ -7,6 +7,7 @@ mod sync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_types::TopicName;
 
 use super::consumer;
@@ -204,6 +205,15 @@ impl Group {
             topics.extend(self.topics_of(member)?);
         }
         Some(topics)
+    }
+
+    /// The encoded subscription of a member in the current protocol, if it is a consumer.
+    #[must_use]
+    pub fn subscription_of(&self, member: &MemberId) -> Option<Bytes> {
+        if self.protocol_type != consumer::PROTOCOL_TYPE {
+            return None;
+        }
+        self.members.get(member)?.metadata(&self.protocol).cloned()
     }
 
     /// The topics of a consumer. All its protocols name the same topics.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_groups::classic::{
     ClassicCommit, Description, Generation, Identity, Join, Joined, MemberIds, SyncRequest, Synced,
+    consumer,
 };
 use quipu_groups::heartbeat::{KafkaAssignment, KafkaGroup, KafkaHeartbeat};
 use quipu_groups::transactions::Sender;
@@ -394,23 +395,30 @@ impl Caller {
         self.groups().check_kafka_member(group, member, epoch)
     }
 
-    /// Kafka's `JoinGroup`. Needs `join`.
+    /// Kafka's `JoinGroup`. Needs `join`, and `subscribe` on each topic of a consumer.
     pub async fn join_classic(&self, group: &str, mut join: Join) -> Result<Joined> {
         self.require(Action::Join, group).await.map_err(refused)?;
+        if join.protocol_type == consumer::PROTOCOL_TYPE {
+            for protocol in &join.protocols {
+                let topics = consumer::subscribed_topics(&protocol.metadata).unwrap_or_default();
+                self.require_to_read(&topics).await?;
+            }
+        }
+
         let (Identity::Known(id) | Identity::New(id) | Identity::Reserve(id)) = &join.identity;
         self.check_owner(group, id.as_str(), join.instance.as_deref())?;
         self.add_owner(&mut join.host);
         self.groups().join_classic(group, join).await
     }
 
-    /// Kafka's `SyncGroup`. Needs `join`.
+    /// Kafka's `SyncGroup`. Needs `join`, and `subscribe` on each topic of a consumer.
     pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced> {
         self.require(Action::Join, group).await.map_err(refused)?;
-        self.check_owner(group, sync.member.as_str(), None)?;
+        self.check_classic_member(group, sync.member.as_str()).await?;
         self.groups().sync_classic(group, sync).await
     }
 
-    /// Kafka's `Heartbeat`. Needs `join`.
+    /// Kafka's `Heartbeat`. Needs `join`, and `subscribe` on each topic of a consumer.
     pub async fn heartbeat_classic(
         &self,
         group: &str,
@@ -418,7 +426,7 @@ impl Caller {
         generation: Generation,
     ) -> Result<()> {
         self.require(Action::Join, group).await.map_err(refused)?;
-        self.check_owner(group, &member.member, None)?;
+        self.check_classic_member(group, &member.member).await?;
         self.groups().heartbeat_classic(group, member, generation)
     }
 
@@ -456,7 +464,7 @@ impl Caller {
     ) -> Result<Vec<Result<()>>> {
         self.require(Action::Join, &commit.group).await.map_err(refused)?;
         if let Some((ids, _)) = &commit.member {
-            self.check_owner(&commit.group, &ids.member, None)?;
+            self.check_classic_member(&commit.group, &ids.member).await?;
         }
 
         let topics: Vec<_> = commit.positions.iter().map(|it| it.partition.topic).collect();
@@ -467,6 +475,29 @@ impl Caller {
         let result = self.groups().commit_classic(commit, transaction, deadline).await;
         let results = committing.finish(result)?;
         Ok(merge_results(checks, results, |_, error| Err(error.into())))
+    }
+
+    /// Checks a request that would extend a classic member's session. A member that has lost
+    /// `subscribe` must expire, or it would keep its partitions from the others.
+    async fn check_classic_member(&self, group: &str, member: &str) -> Result<()> {
+        self.check_owner(group, member, None)?;
+        if self.gate.requires_login()
+            && let Some(topics) = self.groups().classic_topics_of(group, member)
+        {
+            self.require_to_read(&topics).await?;
+        }
+        Ok(())
+    }
+
+    async fn require_to_read(&self, topics: &[TopicName]) -> Result<()> {
+        let are_sufficient = |rights: &Rights<'_>| {
+            topics.iter().all(|topic| rights.allows(Action::Subscribe, topic.as_str()))
+        };
+        let rights = self.rights_for(are_sufficient).await.map_err(refused)?;
+        for topic in topics {
+            rights.check(Action::Subscribe, topic.as_str()).map_err(refused)?;
+        }
+        Ok(())
     }
 
     pub(super) async fn require_to_see(&self, group: &str) -> Result<()> {
