@@ -100,11 +100,12 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     }
 
     output::note(&format!(
-        "{}: {}, epoch {}, assignor {}, coordinated by node {}",
+        "{}: {}, epoch {}, assignor {}, protocol {}, coordinated by node {}",
         group.summary.group,
         group.summary.state(),
         group.summary.epoch,
         escaped(&group.assignor),
+        escaped(&or_dash(&group.protocol)),
         group.coordinator
     ));
     let changed_at = start_point::time(TimestampMs::new(group.changed_at_ms));

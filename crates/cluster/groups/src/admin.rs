@@ -10,7 +10,7 @@ use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicName, dead_let
 use crate::classic::{Leadership, check_empty};
 use crate::command::{decode_outcome, encode_in_term};
 use crate::description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
-use crate::lag::{ReaderLag, reader_lags};
+use crate::lag::{ReaderLag, current_lags};
 use crate::offsets::{CommitPosition, check_positions};
 use crate::{Coordinator, GroupError};
 
@@ -111,9 +111,7 @@ impl Coordinator {
 
         let topics = positions.keys().map(|partition| partition.topic).collect::<Vec<_>>();
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
-        let request =
-            positions.iter().map(|(partition, position)| (*partition, *position)).collect();
-        let partition_lags = reader_lags(&self.node, &known, request, deadline).await;
+        let partition_lags = current_lags(&self.node, &known, &positions, deadline).await;
 
         let now = self.node.cluster_time();
         let partitions = positions.keys().map(|partition| {
@@ -124,6 +122,7 @@ impl Coordinator {
         let description = DescribedGroup {
             summary: summary(&name, &group),
             coordinator: self.node.id,
+            protocol: group.protocol(),
             assignor: group.assignor().name().to_owned(),
             last_change: group.last_change().to_owned(),
             changed_at: group.changed_at(),

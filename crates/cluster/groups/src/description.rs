@@ -32,6 +32,8 @@ pub struct DescribedGroup {
     pub summary: GroupSummary,
     /// The node that coordinates it.
     pub coordinator: NodeId,
+    /// The protocol of its members. It is empty if there are none.
+    pub protocol: &'static str,
     /// The partition assignment strategy.
     pub assignor: String,
     /// The cause of the last change.

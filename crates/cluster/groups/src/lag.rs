@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -15,6 +16,8 @@ use serde::{Deserialize, Serialize};
 const REQUESTS_MAX: usize = 16;
 /// Maximum number of partitions per request.
 const REQUEST_PARTITIONS_MAX: usize = 1_000;
+/// How long to wait for the end of a partition, if the caller can do without it.
+pub(crate) const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a partition relative to a reader's position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,11 @@ impl ReaderLag {
         let first_stored = self.progress.log_start().max(self.next_record);
         let first_unread = position.unwrap_or_default().max(first_stored);
         self.gaps.count(first_unread.get()..self.progress.high_watermark().get())
+    }
+
+    /// Whether the replica ends before the position.
+    fn is_behind(&self, position: Option<Offset>) -> bool {
+        position.is_some_and(|position| position > self.progress.high_watermark())
     }
 
     /// Age of the oldest unread record. Unit: milliseconds.
@@ -69,7 +77,40 @@ pub(crate) async fn reader_lags(
         }
     }
     let local_response = local_lags(Arc::clone(local), local_positions).await;
+    let remote_response = remote_lags(local, remote_positions, deadline).await;
+    local_response.into_iter().chain(remote_response).collect()
+}
 
+/// Like [`reader_lags`], but asks the leader wherever this node's replica ends before the position.
+pub(crate) async fn current_lags(
+    local: &Arc<Node>,
+    known: &Known,
+    positions: &BTreeMap<PartitionId, Option<Offset>>,
+    deadline: Deadline,
+) -> BTreeMap<PartitionId, ReaderLag> {
+    let request = Vec::from_iter(positions.clone());
+    let mut lags = reader_lags(local, known, request, deadline).await;
+
+    let mut ahead: BTreeMap<NodeId, LagRequest> = BTreeMap::new();
+    for (partition, position) in positions {
+        if lags.get(partition).is_some_and(|lag| lag.is_behind(*position))
+            && let Some(shard) = known.image.shard_of(*partition)
+            && let Some(leader) = local.leader_elsewhere(shard)
+        {
+            ahead.entry(leader).or_default().push((*partition, *position));
+        }
+    }
+
+    let deadline = deadline.earlier(Deadline::after(&local.clock, END_TIMEOUT));
+    lags.extend(remote_lags(local, ahead, deadline).await);
+    lags
+}
+
+async fn remote_lags(
+    local: &Node,
+    remote_positions: BTreeMap<NodeId, LagRequest>,
+    deadline: Deadline,
+) -> LagResponse {
     let mut requests: Vec<(NodeId, LagRequest)> = Vec::new();
     for (node, positions) in remote_positions {
         for chunk in positions.chunks(REQUEST_PARTITIONS_MAX) {
@@ -82,7 +123,7 @@ pub(crate) async fn reader_lags(
         .collect()
         .await;
 
-    local_response.into_iter().chain(responses.into_iter().flatten()).collect()
+    responses.into_iter().flatten().collect()
 }
 
 /// The high watermark of a partition, confirmed by a quorum. `None` if its leader does not respond.
@@ -192,6 +233,13 @@ mod tests {
             0,
             "the age is zero if this clock is behind the producer's"
         );
+    }
+
+    #[test]
+    fn a_replica_is_behind_only_a_position_above_its_end() {
+        for (position, is_behind) in [(None, false), (Some(30), false), (Some(31), true)] {
+            assert_eq!(reader_lag(10, 30).is_behind(position.map(Offset::new)), is_behind);
+        }
     }
 
     #[test]

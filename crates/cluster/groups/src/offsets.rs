@@ -15,14 +15,11 @@ use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
 use crate::classic::{Leadership, check_empty};
 use crate::command::{decode_outcome, encode_command, encode_in_term};
-use crate::lag::{confirmed_end, reader_lags};
+use crate::lag::{END_TIMEOUT, confirmed_end, reader_lags};
 use crate::membership::member_id;
 use crate::session::CommitOrder;
 use crate::transactions::{self, Participant};
 use crate::{Coordinator, GroupError};
-
-/// How long the leaders may take to report the ends of partitions.
-const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Positions to store.
 #[derive(Clone, Debug)]

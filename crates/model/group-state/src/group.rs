@@ -117,6 +117,20 @@ impl Group {
         !self.members.is_empty() && self.members().all(Member::is_kafka)
     }
 
+    /// The protocol of its members, for operators. It is empty if there are none.
+    #[must_use]
+    pub fn protocol(&self) -> &'static str {
+        if self.members.is_empty() {
+            ""
+        } else if self.has_only_kafka_members() {
+            "consumer"
+        } else if self.members().any(Member::is_kafka) {
+            "quipu+consumer"
+        } else {
+            "quipu"
+        }
+    }
+
     /// The assignment strategy, which is the one that most members request.
     #[must_use]
     pub fn assignor(&self) -> Assignor {

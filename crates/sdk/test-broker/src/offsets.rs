@@ -194,6 +194,7 @@ pub(crate) fn describe(
     Ok(v1::DescribeGroupResponse {
         summary: Some(summary(&name, group)),
         coordinator_node: NODE,
+        protocol: group.protocol().to_owned(),
         assignor: group.assignor().name().to_owned(),
         last_change: group.last_change().to_owned(),
         changed_at_ms: group.changed_at().get(),

@@ -48,6 +48,7 @@ impl ClassicView {
 
         DescribedGroup {
             summary,
+            protocol: "classic",
             assignor: group.protocol,
             last_change: group.last_change,
             changed_at: TimestampMs::new(now.get().saturating_sub(unchanged_ms)),

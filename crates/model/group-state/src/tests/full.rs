@@ -128,3 +128,16 @@ fn one_user_cannot_fill_a_shard() {
     assert!(groups.apply(TimestampMs::new(0), fence).0.is_ok());
     assert_eq!(enter(groups, "c", "eve@10.0.0.2"), None);
 }
+
+#[test]
+fn the_protocol_of_a_group_follows_its_members() {
+    let kafka =
+        |number| Join { kafka: Some(KafkaSubscription::default()), ..join(number, None, None) };
+    let mut groups = Groups::default();
+    for (joining, protocol) in
+        [(join(1, None, None), "quipu"), (kafka(2), "quipu+consumer"), (kafka(1), "consumer")]
+    {
+        assert!(update(&mut groups, vec![joining], Vec::new()).0.is_ok());
+        assert_eq!(groups.group(&group("billing")).unwrap().protocol(), protocol);
+    }
+}

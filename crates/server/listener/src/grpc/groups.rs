@@ -143,6 +143,7 @@ fn encode_group(group: DescribedGroup) -> v1::DescribeGroupResponse {
     v1::DescribeGroupResponse {
         summary: Some(encode_summary(&group.summary)),
         coordinator_node: group.coordinator.get(),
+        protocol: group.protocol.to_owned(),
         assignor: group.assignor,
         last_change: group.last_change,
         changed_at_ms: group.changed_at.get(),

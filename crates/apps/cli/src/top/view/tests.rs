@@ -61,6 +61,7 @@ fn group(committed: u64, end: u64) -> GroupDescription {
             positions: 1,
         },
         coordinator: 1,
+        protocol: String::new(),
         assignor: "uniform".to_owned(),
         last_change: String::new(),
         changed_at_ms: 0,

@@ -22,6 +22,9 @@ pub struct GroupDescription {
     pub summary: Group,
     /// The node that coordinates it.
     pub coordinator: u64,
+    /// The members' protocol: `quipu`, Kafka's `classic` or `consumer`, or `quipu+consumer`. Empty
+    /// if the group has no members.
+    pub protocol: String,
     /// The partition assignment strategy.
     pub assignor: String,
     /// A human-readable description of the last change.
@@ -105,6 +108,7 @@ impl GroupDescription {
         Self {
             summary: group.summary.unwrap_or_default(),
             coordinator: group.coordinator_node,
+            protocol: group.protocol,
             assignor: group.assignor,
             last_change: group.last_change,
             changed_at_ms: group.changed_at_ms,
