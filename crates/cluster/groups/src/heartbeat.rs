@@ -149,7 +149,7 @@ impl Coordinator {
     ) -> Result<Option<KafkaSubscription>, GroupError> {
         let CheckedHeartbeat { beat, shard, group, member, versions, .. } = checked;
         if beat.epoch <= JOIN {
-            return Ok((beat.epoch == JOIN).then(KafkaSubscription::default));
+            return Ok(beat.is_join().then(KafkaSubscription::default));
         }
 
         let reviewed_at =

@@ -42,11 +42,17 @@ pub struct KafkaHeartbeat {
 }
 
 impl KafkaHeartbeat {
+    /// Whether the member asks to join.
+    #[must_use]
+    pub const fn is_join(&self) -> bool {
+        self.epoch == JOIN
+    }
+
     pub(super) fn check(&self) -> Result<(), GroupError> {
         let require =
             |holds: bool, rule| if holds { Ok(()) } else { Err(HeartbeatError::Invalid(rule)) };
         require(self.epoch >= LEAVE_TEMPORARILY, "the member epoch must be at least -2")?;
-        if self.epoch == JOIN {
+        if self.is_join() {
             let has_subscription = self.topics.is_some() || self.regex.is_some();
             require(has_subscription, "a join needs topic names or a regular expression")?;
             require(self.rebalance_timeout_ms >= 0, "a join needs a rebalance timeout")?;

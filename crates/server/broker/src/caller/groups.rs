@@ -363,7 +363,7 @@ impl Caller {
     pub async fn heartbeat_kafka(&self, mut beat: KafkaHeartbeat) -> Result<KafkaAssignment> {
         let group = beat.group.clone();
         self.require(Action::Join, &group).await.map_err(refused)?;
-        let is_join = beat.epoch == 0;
+        let is_join = beat.is_join();
         // Only a join can take an instance id.
         let instance = beat.instance.as_deref().filter(|_| is_join);
         self.check_owner(&group, &beat.member, instance)?;

@@ -19,8 +19,6 @@ use crate::kafka::call::{Call, run_concurrently};
 
 /// The first version of ConsumerGroupHeartbeat whose clients must choose their ids (KIP-1082).
 const HEARTBEAT_WITH_OWN_ID: i16 = 1;
-/// The member epoch of a request to join.
-const JOINING: i32 = 0;
 /// The highest member epoch whose first byte is zero.
 const SHORT_EPOCH_MAX: i32 = 0x00FF_FFFF;
 /// The `member_type` of a member that does not use the classic protocol.
@@ -48,13 +46,8 @@ fn parse_heartbeat(
     connection: ConnectionId,
     request: ConsumerGroupHeartbeatRequest,
 ) -> KafkaHeartbeat {
-    let mut ids = member_ids(request.member_id, request.instance_id);
-    let may_omit_id = call.version < HEARTBEAT_WITH_OWN_ID && request.member_epoch == JOINING;
-    if may_omit_id && ids.member.is_empty() {
-        ids.member = generate_id("consumer", &mut Rng::from_entropy()).into();
-    }
-
-    KafkaHeartbeat {
+    let ids = member_ids(request.member_id, request.instance_id);
+    let mut beat = KafkaHeartbeat {
         group: request.group_id,
         member: ids.member,
         epoch: request.member_epoch,
@@ -67,7 +60,13 @@ fn parse_heartbeat(
         regex: request.subscribed_topic_regex,
         assignor: request.server_assignor,
         held: request.topic_partitions.map(parse_held),
+    };
+
+    let may_omit_id = call.version < HEARTBEAT_WITH_OWN_ID && beat.is_join();
+    if may_omit_id && beat.member.is_empty() {
+        beat.member = generate_id("consumer", &mut Rng::from_entropy()).into();
     }
+    beat
 }
 
 /// Merges the entries of each topic. A negative index becomes one that no topic has.
