@@ -341,11 +341,12 @@ impl Node {
             others.contains(&peer.node)
                 && peer.rejected_by.as_ref().is_some_and(Rejection::is_final)
         });
+        // A removed node must become idle, so no other rejection may make it fail first.
         let is_removed = rejecting_peers.iter().any(PeerStatus::reports_removal);
         if is_removed {
             rejecting_peers.retain(PeerStatus::reports_removal);
         }
-        let rejections: Vec<(NodeId, Rejection)> = rejecting_peers
+        let mut rejections: Vec<(NodeId, Rejection)> = rejecting_peers
             .into_iter()
             .filter_map(|peer| Some((peer.node, peer.rejected_by?)))
             .collect();
@@ -355,26 +356,10 @@ impl Node {
             self.rejected_since.insert(*node, previous.get(node).copied().unwrap_or(now));
         }
 
-        let mut permanent_rejections = 0;
-        for (node, why) in &rejections {
-            if now.saturating_sub(self.rejected_since[node]) < PERMANENT_REJECTION_AFTER {
-                continue;
-            }
-            // This process may be running on a copy of the data directory. Peers may have admitted
-            // it at first, and have started to reject it since the legitimate process connected.
-            if stage == NodeStage::Starting && why.is_duplicate() {
-                return Err(BootstrapError::Duplicate { why: why.clone() });
-            }
-            permanent_rejections += 1;
-        }
-
-        let stage = if is_removed { NodeStage::Removed } else { stage };
-        if stage.must_stop(permanent_rejections, others.len())
-            && let Some((node, why)) = rejections.into_iter().next()
-        {
-            return Err(BootstrapError::RejectedByPeer { node, why });
-        }
-        Ok(())
+        rejections.retain(|(node, _)| {
+            now.saturating_sub(self.rejected_since[node]) >= PERMANENT_REJECTION_AFTER
+        });
+        stage.check(&rejections, others.len())
     }
 
     /// The peers whose rejections count: current members and nodes in the bootstrap list, except
@@ -386,10 +371,14 @@ impl Node {
         if !self.identity.is_member() {
             others.extend(self.consensus.peers().into_iter().map(|peer| peer.node));
         }
-        let own_id = self.identity.node();
-        others.retain(|node| *node != own_id && !image.is_shut_out(*node));
-        others
+        others.remove(&self.identity.node());
+        without_shut_out(others, image)
     }
+}
+
+fn without_shut_out(mut nodes: BTreeSet<NodeId>, image: &Image) -> BTreeSet<NodeId> {
+    nodes.retain(|node| !image.is_shut_out(*node));
+    nodes
 }
 
 fn stop_reason(error: &BootstrapError) -> StopReason {
@@ -408,19 +397,38 @@ enum NodeStage {
     /// The node is serving. It stops only if the peers that reject it are a majority of the whole
     /// cluster. The size of the cluster includes this node.
     Serving,
-    /// A peer reports that the node was removed. It receives no more metadata, and must not serve
-    /// clients with outdated users and rules. One report is enough, because a removal is committed
-    /// and final, and the peers that were removed at the same time do not know of it.
-    Removed,
 }
 
 impl NodeStage {
+    /// Fails if the permanent rejections from some of `others` peers stop this node.
+    fn check(
+        self,
+        rejections: &[(NodeId, Rejection)],
+        others: usize,
+    ) -> Result<(), BootstrapError> {
+        // This process may be running on a copy of the data directory. Peers may have admitted it
+        // at first, and have started to reject it since the legitimate process connected.
+        if self == Self::Starting
+            && let Some((_, why)) = rejections.iter().find(|(_, why)| why.is_duplicate())
+        {
+            return Err(BootstrapError::Duplicate { why: why.clone() });
+        }
+
+        for (node, why) in rejections {
+            // A removed node must not serve clients with outdated users and rules. One report is
+            // enough: a removal is final, and peers that were removed with it do not know of it.
+            if why.is_removal() || self.must_stop(rejections.len(), others) {
+                return Err(BootstrapError::RejectedByPeer { node: *node, why: why.clone() });
+            }
+        }
+        Ok(())
+    }
+
     /// Whether `rejections` out of `others` peers are enough to stop this node.
     const fn must_stop(self, rejections: usize, others: usize) -> bool {
         match self {
             Self::Starting => 2 * rejections > others,
             Self::Serving => 2 * rejections > others + 1,
-            Self::Removed => rejections > 0,
         }
     }
 }
@@ -440,6 +448,7 @@ fn is_nil(cluster: ClusterId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quipu_consensus::IdentityConflict;
     use quipu_types::DirectoryId;
 
     use super::*;
@@ -465,10 +474,22 @@ mod tests {
 
     #[test]
     fn a_removed_node_stops_even_if_only_one_node_remains() {
-        let removed = NodeStage::Removed;
-        for removed_with_it in 0..5 {
-            assert!(removed.must_stop(1, 1 + removed_with_it));
-            assert!(!removed.must_stop(0, 1 + removed_with_it));
+        let removal = Rejection::Conflict(IdentityConflict::Removed { node: NodeId::new(2) });
+        let rejections = [(NodeId::new(1), removal)];
+        for stage in [NodeStage::Starting, NodeStage::Serving] {
+            for removed_with_it in 0..5 {
+                assert!(stage.check(&rejections, 1 + removed_with_it).unwrap_err().is_removal());
+            }
         }
+    }
+
+    #[test]
+    fn the_rejections_of_an_expelled_node_do_not_count() {
+        let [member, expelled] = [2, 3].map(NodeId::new);
+        let mut image = Image::default();
+        image.expelled.insert(expelled);
+
+        let peers = BTreeSet::from([member, expelled]);
+        assert_eq!(without_shut_out(peers, &image), BTreeSet::from([member]));
     }
 }
