@@ -174,6 +174,14 @@ impl Coordinator {
         consumer::subscribed_topics(&subscription)
     }
 
+    /// Whether this node coordinates the group, and a classic member belongs to another user.
+    #[must_use]
+    pub fn has_other_classic_user(&self, group: &str, user: &str) -> bool {
+        let Ok((group, shard)) = self.coordinated(group) else { return false };
+        let key = (Leadership::of(&shard), &group);
+        self.classic.read(key, |classic| classic.has_other_user(user)) == Some(true)
+    }
+
     /// The hosts of the members, classic or native, that have this member id or this instance id.
     /// Empty unless this node coordinates the group.
     #[must_use]

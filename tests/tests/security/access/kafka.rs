@@ -3,13 +3,13 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use quipu_kafka_wire::api::*;
 use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
 use quipu_proto::v1;
 use quipu_runtime::free_ports;
 use quipu_testkit::{
-    GroupMember, KafkaConnection, TransactionRequest, TransactionalProducer, read_all,
+    GroupMember, KafkaConnection, TransactionRequest, TransactionalProducer, read_all, until,
 };
 use quipu_types::ProducerId;
 
@@ -18,6 +18,7 @@ use super::consumers::client;
 use super::{EVENT, Site, requests};
 use crate::api::bad_input::batch::Batch;
 use crate::kafka::requests::*;
+use crate::security::secured::WAIT;
 
 const TOPIC: &str = "secrets";
 const GROUP: &str = "auditors";
@@ -39,7 +40,7 @@ async fn the_kafka_port_requires_a_login_and_applies_the_rules() -> Result<()> {
         only_its_principal_acts_as_a_member_on_both_ports
         only_its_principal_acts_as_a_member_of_the_consumer_protocol
         a_heartbeat_subscribes_only_to_permitted_topics
-        a_classic_member_needs_subscribe_to_join_and_to_stay
+        a_classic_member_needs_subscribe_to_share_a_group
         rules_apply_immediately_and_a_revoked_token_closes_its_connections
         a_group_shows_only_the_topics_that_the_caller_may_see_on_both_ports
     }
@@ -530,10 +531,11 @@ async fn a_heartbeat_subscribes_only_to_permitted_topics(site: &Site) -> Result<
     Ok(())
 }
 
-async fn a_classic_member_needs_subscribe_to_join_and_to_stay(site: &Site) -> Result<()> {
+async fn a_classic_member_needs_subscribe_to_share_a_group(site: &Site) -> Result<()> {
     const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x07secrets\xff\xff\xff\xff";
     site.set_rules("porter", &["join:porters", "subscribe:secrets"], &[]).await?;
-    let mut kafka = log_in(site, "porter", &site.token("porter").await?).await?;
+    let token = site.token("porter").await?;
+    let mut kafka = log_in(site, "porter", &token).await?;
     let group = || "porters".to_owned();
     let range = JoinGroupRequestProtocol { name: "range".into(), metadata: SUBSCRIPTION.into() };
     let join = JoinGroupRequest {
@@ -552,6 +554,21 @@ async fn a_classic_member_needs_subscribe_to_join_and_to_stay(site: &Site) -> Re
     ensure!(kafka.call(3, sync.clone()).await?.error_code == KafkaError::None);
 
     site.set_rules("porter", &["join:porters"], &[]).await?;
+    ensure!(kafka.call(3, beat.clone()).await?.error_code == KafkaError::None, "it is alone");
+
+    site.set_rules("guard", &["join:porters", "subscribe:secrets"], &[]).await?;
+    let mut guard = log_in(site, "guard", &site.token("guard").await?).await?;
+    let denial = until("a denied heartbeat", WAIT, async || {
+        let mut porter = log_in(site, "porter", &token).await?;
+        let code = porter.call(3, beat.clone()).await?.error_code;
+        ensure!(code == KafkaError::GroupAuthorizationFailed, "{code:?}");
+        Ok(())
+    });
+    tokio::select! {
+        joined = guard.call(3, join.clone()) => bail!("the join did not wait: {joined:?}"),
+        result = denial => result?,
+    }
+
     let codes = [
         kafka.call(3, sync).await?.error_code,
         kafka.call(3, beat).await?.error_code,

@@ -16,6 +16,7 @@ use super::member::{FIXED_BYTES, Member, Status};
 use super::rejection::Rejection;
 use super::request::{Generation, Output, Removal};
 use crate::MemberId;
+use crate::member::user_of;
 
 /// The member id in a request, and the instance id if the request has one.
 type Sender<'a> = (&'a MemberId, Option<&'a str>);
@@ -183,6 +184,12 @@ impl Group {
             .filter_map(|id| self.members.get(id))
             .map(|member| member.host.clone())
             .collect()
+    }
+
+    /// Whether a member belongs to another user.
+    #[must_use]
+    pub fn has_other_user(&self, user: &str) -> bool {
+        self.members.values().any(|member| user_of(&member.host) != user)
     }
 
     /// The number of members.

@@ -395,13 +395,13 @@ impl Caller {
         self.groups().check_kafka_member(group, member, epoch)
     }
 
-    /// Kafka's `JoinGroup`. Needs `join`, and `subscribe` on each topic of a consumer.
+    /// Kafka's `JoinGroup`. Needs `join`, and `subscribe` to share topics with others.
     pub async fn join_classic(&self, group: &str, mut join: Join) -> Result<Joined> {
         self.require(Action::Join, group).await.map_err(refused)?;
         if join.protocol_type == consumer::PROTOCOL_TYPE {
             for protocol in &join.protocols {
                 let topics = consumer::subscribed_topics(&protocol.metadata).unwrap_or_default();
-                self.require_to_read(&topics).await?;
+                self.require_to_share(group, &topics).await?;
             }
         }
 
@@ -411,14 +411,14 @@ impl Caller {
         self.groups().join_classic(group, join).await
     }
 
-    /// Kafka's `SyncGroup`. Needs `join`, and `subscribe` on each topic of a consumer.
+    /// Kafka's `SyncGroup`. Needs `join`, and `subscribe` to share topics with others.
     pub async fn sync_classic(&self, group: &str, sync: SyncRequest) -> Result<Synced> {
         self.require(Action::Join, group).await.map_err(refused)?;
         self.check_classic_member(group, sync.member.as_str()).await?;
         self.groups().sync_classic(group, sync).await
     }
 
-    /// Kafka's `Heartbeat`. Needs `join`, and `subscribe` on each topic of a consumer.
+    /// Kafka's `Heartbeat`. Needs `join`, and `subscribe` to share topics with others.
     pub async fn heartbeat_classic(
         &self,
         group: &str,
@@ -484,16 +484,23 @@ impl Caller {
         if self.gate.requires_login()
             && let Some(topics) = self.groups().classic_topics_of(group, member)
         {
-            self.require_to_read(&topics).await?;
+            self.require_to_share(group, &topics).await?;
         }
         Ok(())
     }
 
-    async fn require_to_read(&self, topics: &[TopicName]) -> Result<()> {
+    /// Requires `subscribe` if the group has a member of another principal. Otherwise the caller
+    /// harms nobody, and its fetches fail with an error that names the topic, as in Kafka.
+    async fn require_to_share(&self, group: &str, topics: &[TopicName]) -> Result<()> {
         let are_sufficient = |rights: &Rights<'_>| {
             topics.iter().all(|topic| rights.allows(Action::Subscribe, topic.as_str()))
         };
         let rights = self.rights_for(are_sufficient).await.map_err(refused)?;
+        let user = self.principal().as_str();
+        if are_sufficient(&rights) || !self.groups().has_other_classic_user(group, user) {
+            return Ok(());
+        }
+
         for topic in topics {
             rights.check(Action::Subscribe, topic.as_str()).map_err(refused)?;
         }
