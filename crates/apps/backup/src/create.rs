@@ -18,7 +18,7 @@ use quipu_client::framework::with_jitter;
 use quipu_types::{ErrorCode, TimestampMs};
 
 use crate::error::{Error, Observer, Result};
-use crate::manifest::{Manifest, VERSION, new_run_id};
+use crate::manifest::{Manifest, Partition, VERSION, new_run_id};
 use crate::repository::{Folder, Repository, backup_name, time_text};
 use crate::vault::Vault;
 use crate::verify::Summary;
@@ -29,7 +29,7 @@ use source::{Point, Source, View};
 /// How often a run renews its views, so that the nodes keep its backup point, and saves its
 /// progress file.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of backup points that one run takes before it fails. A point is lost when a node
+/// Maximum number of backup points that one run loses without progress. A point is lost when a node
 /// restarts, so a rolling restart costs one point per node.
 const POINTS_MAX: u32 = 10;
 /// The pause before inheriting again, after a concurrent run has changed the base.
@@ -87,6 +87,24 @@ enum Inheritance {
     },
     /// The file of that run changed or was deleted meanwhile, so a prune may delete its objects.
     BaseChanged,
+}
+
+/// The backup points that were lost since the run last came closer to its end.
+#[derive(Default)]
+struct LostPoints {
+    count: u32,
+    fewest_missing: Option<u128>,
+}
+
+impl LostPoints {
+    /// Returns the new count. Uploads alone are no progress, because the next point may repeat them.
+    fn record(&mut self, missing_offsets: u128) -> u32 {
+        if self.fewest_missing.is_none_or(|fewest| missing_offsets < fewest) {
+            *self = Self { count: 0, fewest_missing: Some(missing_offsets) };
+        }
+        self.count += 1;
+        self.count
+    }
 }
 
 impl<'a> Run<'a> {
@@ -158,9 +176,8 @@ impl<'a> Run<'a> {
             tokio::time::sleep(with_jitter(INHERIT_PAUSE)).await;
         };
 
-        let mut point_count = 0;
+        let mut lost_points = LostPoints::default();
         loop {
-            point_count += 1;
             let (point, view) = source.begin(self.exclude, observer).await?;
             let pause = point.pause;
             let view = &*slot.insert(view);
@@ -172,10 +189,11 @@ impl<'a> Run<'a> {
             };
             match result {
                 Ok(()) => return self.publish(newest_backup, pause).await,
-                Err(Error::Cluster(error))
-                    if error.code() == Some(ErrorCode::BackupPointLost)
-                        && point_count < POINTS_MAX =>
-                {
+                Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::BackupPointLost) => {
+                    let missing_offsets = missing_offsets(&self.copier.manifest.lock());
+                    if lost_points.record(missing_offsets) >= POINTS_MAX {
+                        return Err(Error::Cluster(error));
+                    }
                     observer.warn(&format!("continuing from a new backup point: {error}"));
                     view.abandon().await;
                 }
@@ -350,6 +368,11 @@ impl<'a> Run<'a> {
     async fn save_progress(&self) -> Result<()> {
         self.progress.save(&self.copier).await
     }
+}
+
+fn missing_offsets(manifest: &Manifest) -> u128 {
+    let partitions = manifest.topics.iter().flat_map(|topic| &topic.partitions);
+    partitions.map(Partition::missing_offsets).sum()
 }
 
 fn object_names(manifest: &Manifest) -> BTreeSet<String> {

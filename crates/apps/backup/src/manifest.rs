@@ -278,6 +278,11 @@ impl Partition {
         starts.zip(ends).filter(|(start, end)| start < end).map(|(start, end)| start..end).collect()
     }
 
+    /// The number of offsets in [`Self::holes`].
+    pub(crate) fn missing_offsets(&self) -> u128 {
+        self.holes().iter().map(|hole| u128::from(hole.end.get() - hole.start.get())).sum()
+    }
+
     /// Removes objects, so that their offsets are copied again.
     pub(crate) fn discard(&mut self, is_discarded: impl Fn(&Object) -> bool) {
         let count = self.objects.len();

@@ -66,6 +66,12 @@ pub const PLANTS: &[Plant] = &[
         nodes: Nodes::Every,
     },
     Plant {
+        name: "plant.archive.release-early",
+        does: "a replica deletes segments that are not archived yet",
+        finder: Finder::Test("lib", "a_release_changes_neither_the_checksum_nor_the_size"),
+        nodes: Nodes::Every,
+    },
+    Plant {
         name: "plant.backup.without-hold",
         does: "the nodes take their views for a backup one after the other, while writes continue",
         finder: Finder::Test("processes", "point::no_reply_lacks_its_cause"),

@@ -19,6 +19,7 @@ use quipu_types::{Offset, PartitionId};
 use crate::archiver::{Archiver, Led};
 use crate::error::{ArchiveError, Result};
 use crate::owned::Owned;
+use crate::sweep::HeldObjects;
 
 /// Whether an erasure has cleaned the objects below `end`, and has swept the folder in this round.
 #[must_use]
@@ -56,7 +57,7 @@ impl Archiver {
             return Ok(());
         }
         check_not_copied(&led)?;
-        Box::pin(self.sweep(partition)).await?;
+        Box::pin(self.sweep(partition, HeldObjects::Delete)).await?;
         // An upload whose outcome was unknown has now either been applied, or been deleted.
         self.search_objects(&led, erasure).await?;
 
@@ -132,7 +133,7 @@ impl Archiver {
 
 /// A backup could otherwise copy the start of a stream, and then miss its erased deletion.
 fn check_not_copied(led: &Led) -> Result<()> {
-    if led.hosted.handle.eraser().is_held() {
+    if led.hosted.handle.is_copied() {
         let cause = "a backup or another replica is copying it".to_owned();
         return Err(ArchiveError::Replica { cause });
     }

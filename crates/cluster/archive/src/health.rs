@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_metadata::Image;
 use quipu_types::PartitionId;
 use quipu_types::health::Problem;
@@ -9,6 +10,7 @@ use quipu_types::health::Problem;
 use crate::archiver::Archiver;
 use crate::folder::Root;
 use crate::metrics::Gauges;
+use crate::state::Attempts;
 
 /// Work that has failed for this long is a problem, unless the check interval is shorter.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
@@ -53,9 +55,12 @@ impl Archiver {
 
     fn stalled_partition(&self, image: &Image, period: Duration) -> Option<String> {
         self.partitions.lock().iter().find_map(|(partition, state)| {
-            let of_uploads = state.uploads.lock().stalled_for(period);
-            let work = if of_uploads.is_some() { "upload" } else { "sweep" };
-            let reason = of_uploads.or_else(|| state.sweeps.lock().stalled_for(period))?;
+            let stalled = |work: &'static str, attempts: &Mutex<Attempts>| {
+                attempts.lock().stalled_for(period).map(|reason| (work, reason))
+            };
+            let (work, reason) = stalled("upload", &state.uploads)
+                .or_else(|| stalled("release", &state.releases))
+                .or_else(|| stalled("sweep", &state.sweeps))?;
 
             let topic = image.topic_by_id(&partition.topic)?;
             Some(format!("cannot {work} {}/{}: {reason}", topic.name, partition.index))

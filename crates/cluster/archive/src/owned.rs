@@ -116,18 +116,18 @@ impl Owned<'_> {
         let section = self.retained_section();
         let catalog = self.folder.read_catalog(&section).await?;
 
-        let log_start = self.handle.progress().log_start();
+        let start = self.handle.kept_start();
         let random = self.archiver.random();
-        let writing = self
-            .write_catalog(section, move |section| Ok(section.spill(&catalog, log_start, random)?));
+        let writing =
+            self.write_catalog(section, move |section| Ok(section.spill(&catalog, start, random)?));
         let spilled = writing.await?;
         self.commit(spilled).await
     }
 
-    /// The section without its trimmed entries.
+    /// The section without its trimmed entries, apart from those that a backup is reading.
     pub(crate) fn retained_section(&self) -> Section {
         let mut section = self.section.clone();
-        section.drop_trimmed(self.handle.progress().log_start());
+        section.drop_trimmed(self.handle.kept_start());
         section
     }
 

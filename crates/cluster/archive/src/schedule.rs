@@ -16,6 +16,7 @@ use quipu_types::{Offset, PartitionId};
 use crate::archiver::{Archiver, ArchiverEnv};
 use crate::error::Result;
 use crate::state::{Attempts, LastSweep, PartitionState};
+use crate::sweep::HeldObjects;
 
 /// How often the partitions are checked for due work, unless the check interval is shorter.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -150,7 +151,7 @@ impl Archiver {
             self.node.tasks.spawn("archive-upload", OnExit::Log, uploads);
         }
 
-        let log_start = led.hosted.handle.progress().log_start();
+        let log_start = led.hosted.handle.kept_start();
         let is_due = state.last_sweep.lock().is_due(self.now(), self.check_interval, log_start);
         if self.try_start(&state.sweeps, is_due && self.expects_to_delete()) {
             let sweep = Arc::clone(self).run_sweep(partition, state, log_start);
@@ -187,17 +188,29 @@ impl Archiver {
         log_start: Offset,
     ) {
         let began_at = self.now();
-        let rewritten = catch_panic(self.erase_trimmed(partition).boxed()).await;
+        // A backup may take hours, which is no failure. The rewrite is left to a later sweep.
+        let is_copied = self.led(partition).is_ok_and(|led| led.hosted.handle.is_copied());
+        let mut rewritten = Ok(());
+        if !is_copied {
+            rewritten = catch_panic(self.erase_trimmed(partition).boxed()).await;
+        }
+
         // A full bucket accepts no rewritten object until it is swept.
-        let swept = catch_panic(self.sweep(partition).boxed()).await;
+        let swept = catch_panic(self.sweep(partition, HeldObjects::Keep).boxed()).await;
         let result = swept.and(rewritten);
 
         if result.is_ok() {
-            let is_settled = *state.unsettled_until.lock() <= began_at;
+            let is_settled = !is_copied && *state.unsettled_until.lock() <= began_at;
             let log_start = is_settled.then_some(log_start);
             *state.last_sweep.lock() = LastSweep { at: began_at, log_start };
         }
         self.finish("sweep", Some(partition), &state.sweeps, &result);
+    }
+
+    /// Records whether this node could confirm the objects for a release. Lasting failures are a
+    /// health problem.
+    pub fn report_release(&self, partition: PartitionId, result: &Result<()>) {
+        self.finish("release segments", Some(partition), &self.state(partition).releases, result);
     }
 
     fn finish(

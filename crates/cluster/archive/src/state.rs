@@ -91,6 +91,7 @@ pub(crate) struct PartitionState {
     pub(crate) writer: Arc<tokio::sync::Mutex<()>>,
     pub(crate) uploads: Mutex<Attempts>,
     pub(crate) sweeps: Mutex<Attempts>,
+    pub(crate) releases: Mutex<Attempts>,
     pub(crate) last_sweep: Mutex<LastSweep>,
     /// Until then, a write that has failed is expected to arrive in the bucket.
     pub(crate) unsettled_until: Mutex<Duration>,
@@ -104,6 +105,7 @@ impl PartitionState {
             writer: Arc::default(),
             uploads: Mutex::default(),
             sweeps: Mutex::default(),
+            releases: Mutex::default(),
             last_sweep: Mutex::new(LastSweep { at: now, log_start: None }),
             unsettled_until: Mutex::new(unsettled_until),
             damage: Mutex::default(),

@@ -36,6 +36,14 @@ impl Garbage {
     }
 }
 
+/// What a sweep does with the trimmed objects that a backup is reading.
+#[derive(Clone, Copy)]
+pub(crate) enum HeldObjects {
+    Keep,
+    /// An erasure does not search trimmed objects, so none may remain.
+    Delete,
+}
+
 /// A pass over a partition's folder that finds its garbage.
 struct Scan {
     folder: Folder,
@@ -99,22 +107,28 @@ impl Scan {
 
 impl Owned<'_> {
     /// Raises the version, so that no earlier upload can succeed any more.
-    async fn begin_sweep(&mut self) -> Result<Scan> {
+    async fn begin_sweep(&mut self, held: HeldObjects) -> Result<Scan> {
         // A wrong location would appear to have no garbage.
         self.archiver.check_location(&self.folder.root).await?;
-        self.commit(self.retained_section()).await?;
 
-        let log_start = self.handle.progress().log_start();
-        Scan::new(self.folder.clone(), &self.section, self.section.version(), log_start).await
+        let start = match held {
+            HeldObjects::Keep => self.handle.kept_start(),
+            HeldObjects::Delete => self.handle.progress().log_start(),
+        };
+        let mut section = self.section.clone();
+        section.drop_trimmed(start);
+        self.commit(section).await?;
+
+        Scan::new(self.folder.clone(), &self.section, self.section.version(), start).await
     }
 }
 
 impl Archiver {
     /// Sweeps a partition. Its uploads continue during the deletions.
-    pub(crate) async fn sweep(&self, partition: PartitionId) -> Result<()> {
+    pub(crate) async fn sweep(&self, partition: PartitionId, held: HeldObjects) -> Result<()> {
         let _slot = self.sweep_slots.acquire().await.expect("the semaphore is never closed");
         let mut owned = self.own(partition).await?;
-        let scan = owned.begin_sweep().await?;
+        let scan = owned.begin_sweep(held).await?;
         let shard = owned.led.shard.clone();
         drop(owned);
 
@@ -142,7 +156,7 @@ impl Archiver {
     async fn shorten_catalog(&self, partition: PartitionId) -> Result<()> {
         let mut owned = self.own(partition).await?;
         let Some(&catalog) = owned.section.catalog() else { return Ok(()) };
-        if owned.handle.progress().log_start() <= catalog.start {
+        if owned.handle.kept_start() <= catalog.start {
             return Ok(());
         }
 

@@ -12,7 +12,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_metadata::MetadataError;
 use quipu_node::error::RETRY_LATER;
+use quipu_partition::ReadError;
+use quipu_partition::archive::ArchiveError;
 use quipu_runtime::{Deadline, run_blocking};
+use quipu_shard::ViewedPartition;
+use quipu_types::record::BatchHeader;
 use quipu_types::{NodeId, Offset, OperationError, PartitionId, ShardId};
 
 pub use items::{Item, Page};
@@ -46,6 +50,8 @@ pub enum BackupError {
     Restoring,
     #[error(transparent)]
     Metadata(#[from] MetadataError),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
 }
 
 /// A read of stored batches from a view.
@@ -94,7 +100,10 @@ impl Hosting {
             .ok_or(BackupError::NotInView { shard, partition, from })?;
 
         let range = from..viewed.progress.high_watermark();
-        let batches = damages.read_range(viewed.handle.clone(), range, bytes_max).await;
+        // The client must receive an outage of the archive before its own timeout.
+        let load_by = Some(Deadline::after(clock, deadline.remaining(clock) / 2));
+        let handle = viewed.handle.clone();
+        let batches = damages.read_stored(&self.local, handle, range, bytes_max, load_by).await;
 
         // These checks follow the read, because the files may have changed during it.
         let is_closed = viewed.handle.watch().has_changed().is_err();
@@ -108,8 +117,11 @@ impl Hosting {
                 .unreadable(partition, "was damaged, and is replaced by another replica's copy"));
         }
 
-        let batches = batches
-            .map_err(|why| self.unreadable(partition, &format!("cannot be read ({why})")))?;
+        let batches = batches.map_err(|error| self.read_failure(partition, error))?;
+        if may_lack_trimmed_records(&viewed, &batches) {
+            return Err(self.unreadable(partition, "was trimmed"));
+        }
+
         let bytes = batches.iter().map(Bytes::len).sum();
         let is_admitted = self.local.consensus.admit_bulk(bytes, deadline.remaining(clock)).await;
         if is_admitted { Ok(batches) } else { Err(BackupError::Busy) }
@@ -118,6 +130,13 @@ impl Hosting {
     /// Returns the view of a backup point, and postpones its expiry.
     fn renew_view(&self, point: u64) -> Result<Arc<View>, BackupError> {
         self.damages.views.renew(point, &self.local.clock).ok_or_else(|| self.point_lost(DROPPED))
+    }
+
+    fn read_failure(&self, partition: PartitionId, error: ReadError) -> BackupError {
+        if let ReadError::Archive(outage @ ArchiveError::Unavailable { .. }) = error {
+            return outage.into();
+        }
+        self.unreadable(partition, &format!("cannot be read ({error})"))
     }
 
     fn unreadable(&self, partition: PartitionId, why: &str) -> BackupError {
@@ -132,4 +151,18 @@ impl Hosting {
     fn point_lost(&self, why: &str) -> BackupError {
         BackupError::Lost { node: self.local.id, why: why.to_owned() }
     }
+}
+
+/// Whether records that were trimmed after the backup point may have been erased from the batches.
+/// A view prevents that only in the segments that it holds.
+fn may_lack_trimmed_records(viewed: &ViewedPartition, batches: &[Bytes]) -> bool {
+    let handle = &viewed.handle;
+    let log_start = handle.progress().log_start();
+    let has_archive = handle.archive().end() > Offset::ZERO;
+    if !has_archive || log_start == viewed.progress.log_start() {
+        return false;
+    }
+
+    let mut headers = batches.iter().filter_map(|batch| BatchHeader::decode(batch));
+    headers.any(|header| header.has_gaps() && header.base_offset < log_start)
 }

@@ -17,9 +17,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_metadata::Image;
-use quipu_node::{Node, calls};
+use quipu_node::{ColdReader, Node, calls};
 use quipu_partition::{PartitionHandle, ReadError};
-use quipu_runtime::{OnExit, run_blocking};
+use quipu_runtime::{Deadline, OnExit};
 use quipu_types::health::Problem;
 use quipu_types::{Offset, PartitionId};
 use tokio::sync::Notify;
@@ -61,22 +61,45 @@ impl Damages {
         }
     }
 
-    /// Reads stored batches for another replica. Damage that the read finds is queued for repair.
+    /// Reads stored batches for another replica.
     pub(crate) async fn read_range(
         &self,
+        local: &Node,
         handle: PartitionHandle,
         range: Range<Offset>,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
+        let result = self.read_stored(local, handle, range, bytes_max, None).await;
+        result.map_err(|error| error.to_string())
+    }
+
+    /// Reads stored batches, also from the archive. Damage in a segment is queued for repair.
+    pub(crate) async fn read_stored(
+        &self,
+        local: &Node,
+        handle: PartitionHandle,
+        range: Range<Offset>,
+        bytes_max: usize,
+        deadline: Option<Deadline>,
+    ) -> Result<Vec<Bytes>, ReadError> {
         let partition = handle.id();
         let Range { start: from, end: until } = range;
-        let batches = run_blocking(move || handle.copy_range(from, until, bytes_max))
-            .await
-            .map_err(|lost| lost.to_string())?;
+        let reader = ColdReader::sequential("copies");
+        let read = move || handle.copy_range(from, until, bytes_max);
+
+        let batches = local.read(&reader, deadline, read).await;
         if let Err(ReadError::Corrupt(_)) = &batches {
             self.report(partition, from);
         }
-        batches.map_err(|error| error.to_string())
+        batches
+    }
+
+    /// The first corrupt location of a partition whose repair has failed.
+    pub(crate) fn first_unrepaired(&self, partition: PartitionId) -> Option<Offset> {
+        let locations = self.locations();
+        let mut own =
+            locations.range((partition, Offset::ZERO)..=(partition, Offset::new(u64::MAX)));
+        own.find(|(_, failure)| failure.is_some()).map(|((_, at), _)| *at)
     }
 
     /// All corrupt locations, sorted.

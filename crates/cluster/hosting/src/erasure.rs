@@ -120,7 +120,7 @@ impl Erasing {
                 let handle = shard.partition(partition).ok_or_else(not_open)?;
                 // Do not erase while the log is being copied. A backup that started before the
                 // erasure could otherwise copy a value, and then miss its erased tombstone.
-                if handle.eraser().is_held() {
+                if handle.is_copied() {
                     return Err(format!("a backup or another replica is copying {name}"));
                 }
 

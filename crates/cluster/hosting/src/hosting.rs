@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use quipu_archive::Archiver;
 use quipu_consensus::{Role, StoppedAt};
 use quipu_metadata::Image;
 use quipu_node::metrics::TopicGauges;
@@ -23,12 +24,14 @@ use crate::host::{Host, OpenShard};
 use crate::oldest::OldestRecords;
 use crate::opening::Opening;
 use crate::retention::stores::{FindFloor, StreamFloor};
-use crate::{compaction, reconcile, replicas, retention, trimmed};
+use crate::{compaction, reconcile, release, replicas, retention, trimmed};
 
 /// What [`Hosting`] needs in addition to the node.
 pub struct HostingEnv {
     /// How shards are opened.
     pub opener: Arc<dyn OpenShard>,
+    /// Reports the releases that fail.
+    pub archiver: Arc<Archiver>,
     /// Interval between checks of the time and size retention limits.
     pub retention_interval: Duration,
     /// Period in which all stored data is read once to detect corruption. Zero disables scrubbing.
@@ -94,7 +97,13 @@ impl Hosting {
     /// Starts the tasks, which open the shards that the image assigns to this node.
     #[must_use]
     pub fn start(node: &Arc<Node>, env: HostingEnv) -> Self {
-        let HostingEnv { opener, retention_interval: interval, scrub_interval, mut duties } = env;
+        let HostingEnv {
+            opener,
+            archiver,
+            retention_interval: interval,
+            scrub_interval,
+            mut duties,
+        } = env;
         let local = || Arc::clone(node);
         let opening = Arc::<Opening>::default();
         let damages = Arc::<Damages>::default();
@@ -108,6 +117,10 @@ impl Hosting {
             std::future::ready(catching_up::serve_applied(&local, payload))
         });
         damage::start(node, &damages, scrub_interval);
+        if node.bucket.is_some() {
+            let release = release::run(local(), Arc::clone(&damages), archiver, interval);
+            node.tasks.spawn("release", OnExit::StopNode, release);
+        }
 
         duties.push(Arc::new(MemberDuty(local())));
         duties.push(Arc::new(PartitionDuty {

@@ -6,10 +6,10 @@
 //! [`backup`] points, and tracks which followers may serve readers ([`FollowerReads`]).
 //!
 //! - Must not know: client operations, consumer groups, the journal and the tables ([`OpenShard`]).
-//! - Tasks: `host` (opens and closes shards), `repair`, `scrub`, `clocks`, `catching-up` and
-//!   `follower-reads`; per open shard `compaction` and `trimmed`, and while this node leads it
-//!   `reconcile` (its partitions), `replicas` (its members), `retention` (old records) and
-//!   `arrivals` (partitions that move to it).
+//! - Tasks: `host` (opens and closes shards), `repair`, `scrub`, `release` (archived segments),
+//!   `clocks`, `catching-up` and `follower-reads`; per open shard `compaction` and `trimmed`, and
+//!   while this node leads it `reconcile` (its partitions), `replicas` (its members), `retention`
+//!   (old records) and `arrivals` (partitions that move to it).
 //! - Other crates run their tasks for each open shard as a `ShardDuty`. `quipu-server` passes in
 //!   those of `groups` and `queues`, so this crate depends on neither.
 //! - Architecture invariant: a partition is closed only after the metadata group itself confirmed
@@ -29,6 +29,7 @@ mod metrics;
 mod oldest;
 mod opening;
 mod reconcile;
+mod release;
 mod replicas;
 mod retention;
 mod trimmed;

@@ -17,11 +17,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use quipu_metadata::{Image, TopicConfig};
-use quipu_node::Node;
 use quipu_node::metrics::DeletionReason;
-use quipu_partition::retention::{Cut, Limits, SealRule};
+use quipu_node::{ColdReader, Node};
+use quipu_partition::retention::{CatalogUse, Cut, Limits, SealRule};
 use quipu_partition::{Floor, PartitionHandle, ReadError, Wait};
-use quipu_runtime::run_blocking;
+use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{PartitionControl, Shard};
 use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
 use quipu_types::{Offset, PartitionId, TimestampMs};
@@ -33,6 +33,13 @@ use stores::StreamFloor;
 /// partition fills between passes. It is also few enough that, if the clocks are wrong, an operator
 /// can notice before all data is deleted.
 const AGED_SEGMENTS_MAX: usize = 16;
+/// The same for archived objects, of which a segment fills several.
+const AGED_OBJECTS_MAX: usize = 80;
+
+/// Number of partitions of a shard whose catalogs are loaded at once.
+const CATALOG_LOADS_MAX: usize = 8;
+/// How long a pass waits for all its catalogs. The next pass finds those that arrive later.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A segment is never sealed for compaction before it has this age, because every new segment adds
 /// files. Unit: milliseconds.
@@ -88,11 +95,30 @@ async fn enforce_limits(
         return;
     }
 
-    let since: BTreeMap<_, _> = idle_since.iter().map(|(id, (_, since))| (*id, *since)).collect();
-    // Determining the age of an active segment may require a disk read.
-    let result = run_blocking(move || retention_actions(partitions, now, &since)).await;
-    // If the job is lost, nothing is deleted before the next pass.
-    let Ok((actions, store_trims)) = result else { return };
+    let mut checks = Vec::new();
+    for (handle, rules) in partitions {
+        let idle_since = idle_since.get(&handle.id()).map(|(_, since)| *since);
+        checks.push(Check { handle, rules, now, idle_since });
+    }
+
+    // The partitions that need the bucket go last, so that the others do not wait for it.
+    let mut decided = decide_all(checks, CatalogUse::Entries).await;
+    let cold = std::mem::take(&mut decided.cold);
+    Box::pin(apply(local, shard, streams, decided)).await;
+
+    if !cold.is_empty() {
+        let mut decided = decide_with_catalogs(local, &cold).await;
+        let unavailable = std::mem::take(&mut decided.cold);
+        Box::pin(apply(local, shard, streams, decided)).await;
+
+        // Retention must also bound the disk usage during an outage of the bucket.
+        let decided = decide_all(unavailable, CatalogUse::Summary).await;
+        Box::pin(apply(local, shard, streams, decided)).await;
+    }
+}
+
+async fn apply(local: &Node, shard: &Shard, streams: &StreamFloor, decided: Decisions) {
+    let Decisions { actions, store_trims, .. } = decided;
 
     // The other topics go first, so that they do not wait for the index of a store.
     execute(local, shard, actions).await;
@@ -158,7 +184,7 @@ fn renewed_part(
     if let Some(cut) = action.cut_mut() {
         let log_start = handle.progress().log_start();
         let end = handle.queues().borrow().unrenewed(log_start..cut.to).start.min(cut.to);
-        *cut = cut.below(end, handle.bytes_between(end, cut.to))?;
+        *cut = cut.below(end, handle.retained_bytes_between(end, cut.to))?;
     }
     Some(action)
 }
@@ -273,9 +299,10 @@ fn rules(config: &TopicConfig) -> Rules {
     };
 
     let is_compacted = config.cleanup.is_compacted();
-    let age_ms = (is_compacted || limits.age_ms.is_some()).then(|| segment_age_ms(config));
+    let needs_sealed_segments = is_compacted || config.is_archived;
+    let age_ms = (needs_sealed_segments || limits.age_ms.is_some()).then(|| segment_age_ms(config));
     // Without a retention limit, sealing frees nothing except manually trimmed records.
-    let has_limit = is_compacted || !limits.is_unlimited();
+    let has_limit = needs_sealed_segments || !limits.is_unlimited();
     let segment_bytes = if has_limit { config.segment_bytes_in_effect() } else { u64::MAX };
     let bytes = segment_bytes.min(limits.bytes.unwrap_or(u64::MAX));
     let seal = Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms });
@@ -293,61 +320,120 @@ pub(crate) fn segment_age_ms(config: &TopicConfig) -> u64 {
     }
 }
 
-/// Determines the retention action for each partition. The trims of stores are returned apart.
-fn retention_actions(
-    partitions: Vec<(PartitionHandle, Rules)>,
+/// The check of one partition in one pass.
+#[derive(Clone)]
+struct Check {
+    handle: PartitionHandle,
+    rules: Rules,
     now: TimestampMs,
-    idle_since: &BTreeMap<PartitionId, TimestampMs>,
-) -> (BTreeMap<PartitionId, RetentionAction>, Vec<StoreTrim>) {
-    let mut actions = BTreeMap::new();
-    let mut store_trims = Vec::new();
-    for (handle, rules) in partitions {
-        let partition = handle.id();
-        let since = idle_since.get(&partition).copied();
-        match retention_action(&handle, rules, now, since) {
-            Ok(Some(
-                action @ (RetentionAction::Trim(cut) | RetentionAction::TrimUnlessHeld(cut)),
-            )) if rules.is_store => {
-                let whole =
-                    handle.retention_cut(rules.limits, rules.wait(), now, since, usize::MAX);
-                let expired_to = whole.ok().flatten().unwrap_or(cut).to;
-                store_trims.push(StoreTrim { handle, action, expired_to });
+    idle_since: Option<TimestampMs>,
+}
+
+enum Decision {
+    Final(Option<RetentionAction>),
+    StoreTrim(Box<StoreTrim>),
+}
+
+impl Check {
+    fn decide(&self, catalog_use: CatalogUse) -> Result<Decision, ReadError> {
+        let Some(action) = self.action(catalog_use)? else { return Ok(Decision::Final(None)) };
+        let Some(cut) = action.cut().filter(|_| self.rules.is_store) else {
+            return Ok(Decision::Final(Some(action)));
+        };
+
+        let whole = self.cut(usize::MAX, catalog_use);
+        let expired_to = whole.ok().flatten().unwrap_or(cut).to;
+        let trim = StoreTrim { handle: self.handle.clone(), action, expired_to };
+        Ok(Decision::StoreTrim(Box::new(trim)))
+    }
+
+    fn action(&self, catalog_use: CatalogUse) -> Result<Option<RetentionAction>, ReadError> {
+        let Self { handle, rules, now, .. } = self;
+        let has_objects = handle.archive().end() > handle.progress().log_start();
+        let aged_max = if has_objects { AGED_OBJECTS_MAX } else { AGED_SEGMENTS_MAX };
+
+        if let Some(cut) = self.cut(aged_max, catalog_use)? {
+            let passes_floor = rules.floor.is_some_and(|floor| floor.offset < cut.to);
+            if rules.wait_ms == 0 || cut.records_by_size > 0 || passes_floor {
+                return Ok(Some(RetentionAction::Trim(cut)));
             }
-            Ok(action) => {
-                handle.set_held_by_stream(None);
-                if let Some(action) = action {
-                    actions.insert(partition, action);
-                }
+            return Ok(Some(RetentionAction::TrimUnlessHeld(cut)));
+        }
+        if let Some(rule) = rules.seal
+            && handle.wants_seal(rule, *now)?
+        {
+            return Ok(Some(RetentionAction::Seal));
+        }
+        Ok(None)
+    }
+
+    fn cut(&self, aged_max: usize, catalog_use: CatalogUse) -> Result<Option<Cut>, ReadError> {
+        let Self { handle, rules, now, idle_since } = self;
+        handle.retention_cut(rules.limits, rules.wait(), *now, *idle_since, aged_max, catalog_use)
+    }
+}
+
+#[derive(Default)]
+struct Decisions {
+    actions: BTreeMap<PartitionId, RetentionAction>,
+    store_trims: Vec<StoreTrim>,
+    /// The checks that lacked their catalog.
+    cold: Vec<Check>,
+}
+
+impl Decisions {
+    fn add(&mut self, check: &Check, result: Result<Decision, ReadError>) {
+        let partition = check.handle.id();
+        match result {
+            Ok(Decision::StoreTrim(trim)) => self.store_trims.push(*trim),
+            Ok(Decision::Final(action)) => {
+                check.handle.set_held_by_stream(None);
+                self.actions.extend(action.map(|action| (partition, action)));
+            }
+            Err(ReadError::Cold(_)) => self.cold.push(check.clone()),
+            Err(ReadError::Archive(error)) => {
+                tracing::warn!(%partition, %error, "retention is delayed without the catalog");
+                self.cold.push(check.clone());
             }
             Err(error) => {
                 tracing::warn!(%partition, %error, "the age of a partition cannot be read");
             }
         }
     }
-    (actions, store_trims)
 }
 
-fn retention_action(
-    handle: &PartitionHandle,
-    rules: Rules,
-    now: TimestampMs,
-    idle_since: Option<TimestampMs>,
-) -> Result<Option<RetentionAction>, ReadError> {
-    if let Some(cut) =
-        handle.retention_cut(rules.limits, rules.wait(), now, idle_since, AGED_SEGMENTS_MAX)?
-    {
-        let passes_floor = rules.floor.is_some_and(|floor| floor.offset < cut.to);
-        if rules.wait_ms == 0 || cut.records_by_size > 0 || passes_floor {
-            return Ok(Some(RetentionAction::Trim(cut)));
+/// Never waits for the bucket.
+async fn decide_all(checks: Vec<Check>, catalog_use: CatalogUse) -> Decisions {
+    // Determining the age of an active segment may require a disk read.
+    let job = run_blocking(move || {
+        let mut decided = Decisions::default();
+        for check in &checks {
+            decided.add(check, check.decide(catalog_use));
         }
-        return Ok(Some(RetentionAction::TrimUnlessHeld(cut)));
+        decided
+    });
+    // If the job is lost, nothing is deleted before the next pass.
+    job.await.unwrap_or_default()
+}
+
+async fn decide_with_catalogs(local: &Node, checks: &[Check]) -> Decisions {
+    let reader = ColdReader::random("retention");
+    let deadline = Some(Deadline::after(&local.clock, CATALOG_TIMEOUT));
+
+    let mut decided = Decisions::default();
+    for part in checks.chunks(CATALOG_LOADS_MAX) {
+        let mut reads = Vec::new();
+        for check in part {
+            let check = check.clone();
+            reads.push(local.read(&reader, deadline, move || check.decide(CatalogUse::Entries)));
+        }
+
+        let results = join_all(reads).await;
+        for (check, result) in part.iter().zip(results) {
+            decided.add(check, result);
+        }
     }
-    if let Some(rule) = rules.seal
-        && handle.wants_seal(rule, now)?
-    {
-        return Ok(Some(RetentionAction::Seal));
-    }
-    Ok(None)
+    decided
 }
 
 #[cfg(test)]

@@ -55,6 +55,8 @@ pub struct RestoringTopic {
     pub replication: u8,
     /// The effective `retention-time`, if records are deleted by age.
     pub retention_ms: Option<u64>,
+    /// Whether the topic is archived, but a node has no `archive.url`.
+    pub lacks_archive: bool,
 }
 
 /// The next piece of a partition.
@@ -111,12 +113,14 @@ impl RestoringTopic {
         let mark = Restoring::clone(topic.restoring.as_ref()?);
         let config = image.effective(topic);
         let retention_ms = if config.cleanup.is_deleted() { config.retention_ms } else { None };
+        let has_archive = image.hosts().all(|(_, node)| node.has_archive);
         Some(Self {
             name: topic.name.clone(),
             id: topic.id,
             mark,
             replication: topic.replication,
             retention_ms,
+            lacks_archive: topic.config.is_archived && !has_archive,
         })
     }
 }
@@ -192,6 +196,8 @@ impl Target {
             return Err(self.invalid("its checkpoint has open transactions"));
         }
 
+        // The objects belong to the original topic. This one uploads its own.
+        state.forget_archive();
         state.restore_queues(|old| restore::queue_id(old, self.route.partition.topic));
         // A single topic is restored into a cluster whose producers keep running. They start the
         // new topic at sequence 0, which the saved sequences would make look like a retry.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quipu_consensus::Leadership;
 use quipu_group_state::transactions::TransactionState;
 use quipu_group_state::{CommittedOffset, GroupName, Groups, NewOffset};
+use quipu_partition::archive::ArchiveHold;
 use quipu_partition::{PartitionCheckpoint, PartitionHandle};
 use quipu_runtime::Deadline;
 use quipu_types::transaction::{TransactionKey, TransactionResult};
@@ -25,10 +26,11 @@ pub struct WriteHold {
     paused: Option<OwnedRwLockWriteGuard<()>>,
 }
 
-/// The state of a shard at one entry. It keeps retention from deleting the files.
+/// The state of a shard at one entry. It keeps retention from deleting files and objects.
 pub struct ShardView {
     source: Arc<Source>,
     term: Term,
+    _archive_holds: Vec<ArchiveHold>,
 }
 
 /// A partition in a [`ShardView`].
@@ -64,7 +66,7 @@ impl Shard {
 
         let (applied, source) = self.group().view().await?;
         let source: Arc<dyn Any + Send + Sync> = source;
-        let view = ShardView { source: source.downcast().ok()?, term: leadership.term() };
+        let view = ShardView::new(source.downcast().ok()?, leadership.term());
 
         // A deliberate bug that the tests of backups must detect.
         let skips_pause = quipu_failpoint::is_planted("plant.backup.without-hold");
@@ -88,6 +90,12 @@ impl WriteHold {
 }
 
 impl ShardView {
+    fn new(source: Arc<Source>, term: Term) -> Self {
+        let partitions = source.partitions.iter();
+        let holds = partitions.map(|it| it.handle.hold_archive(it.row.log_start)).collect();
+        Self { source, term, _archive_holds: holds }
+    }
+
     /// The complete partitions, including those that are moving away.
     pub fn partitions(&self) -> impl Iterator<Item = ViewedPartition> {
         self.source.partitions.iter().filter_map(|partition| self.view_if_complete(partition))
@@ -96,10 +104,21 @@ impl ShardView {
     /// One of [`Self::partitions`].
     #[must_use]
     pub fn partition(&self, id: PartitionId) -> Option<ViewedPartition> {
+        self.view_if_complete(self.find(id)?)
+    }
+
+    /// Allows a partition's segments to be deleted. The view can still read those that are
+    /// released, but not those that are trimmed first.
+    pub fn unhold_segments(&self, id: PartitionId) {
+        if let Some(partition) = self.find(id) {
+            *partition.hold.lock() = None;
+        }
+    }
+
+    fn find(&self, id: PartitionId) -> Option<&SourcePartition> {
         let partitions = &self.source.partitions;
-        let index =
-            partitions.binary_search_by_key(&id, |partition| partition.row.partition).ok()?;
-        self.view_if_complete(&partitions[index])
+        let index = partitions.binary_search_by_key(&id, |it| it.row.partition).ok()?;
+        partitions.get(index)
     }
 
     fn view_if_complete(

@@ -4,9 +4,10 @@
 use quipu_consensus::Positions;
 pub use quipu_consensus::Role;
 use quipu_hosting::KEYS_MAX;
-use quipu_node::Route;
+use quipu_node::{ColdReader, Route};
 use quipu_partition::ReadError;
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_partition::archive::ArchiveError;
+use quipu_runtime::Deadline;
 use quipu_shard::SnapshotProgress;
 use quipu_types::{
     NodeId, OperationError, PartitionIndex, Progress, Retry, ShardId, comma_separated,
@@ -46,6 +47,9 @@ pub enum ReplicaError {
         /// The file, the position, and the expected and actual values.
         cause: String,
     },
+    /// Released offsets cannot be read.
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
     /// The disk failed.
     #[error("reading failed: {cause}")]
     #[op(Internal, retry = RETRY_LATER)]
@@ -121,10 +125,10 @@ impl Broker {
         let image = self.image();
         let topic = image.topic_by_id(&partition.topic);
         let is_compacted = topic.is_some_and(|topic| topic.was_compacted);
-        let job = run_blocking(move || {
-            if is_compacted { handle.key_checksum(KEYS_MAX) } else { handle.checksum() }
-        });
-        let result = job.await.expect("the blocking read does not panic");
+        let reader = ColdReader::sequential("checksums");
+        let mut checksum = handle.clone().into_checksum();
+        let read = move || if is_compacted { handle.key_checksum(KEYS_MAX) } else { checksum() };
+        let result = self.node.read(&reader, Some(deadline), read).await;
 
         result.map_err(|error| {
             let cause = error.to_string();
@@ -134,9 +138,8 @@ impl Broker {
                     RouteError::NotReady.into()
                 }
                 ReadError::Corrupt(_) => ReplicaError::Corrupt { cause },
-                ReadError::Io(_) | ReadError::Cold(_) | ReadError::Archive(_) => {
-                    ReplicaError::Io { cause }
-                }
+                ReadError::Archive(error) => error.into(),
+                ReadError::Io(_) | ReadError::Cold(_) => ReplicaError::Io { cause },
             }
         })
     }

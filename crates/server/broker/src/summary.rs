@@ -233,7 +233,7 @@ impl<'a> Sampler<'a> {
             written_records += progress.high_watermark().get();
             records +=
                 handle.gaps().count(progress.log_start().get()..progress.high_watermark().get());
-            bytes += handle.size_bytes();
+            bytes += handle.retained_bytes();
         }
         let led_partitions = led_indexes.len();
 

@@ -271,6 +271,7 @@ fn start_broker(config: &Config, node: &Arc<quipu_node::Node>, opener: Opener) -
     let archiver_env = ArchiverEnv::new(config.archive.check_interval, Rng::from_entropy());
     let archiver = Archiver::start(node, archiver_env);
     let env = HostingEnv {
+        archiver: Arc::clone(&archiver),
         opener: Arc::new(opener),
         retention_interval: config.storage.retention_interval,
         scrub_interval: config.storage.scrub_interval,

@@ -26,4 +26,5 @@ pub use quipu_segment::object::{
     verify_object,
 };
 pub use section::{ArchiveRefused, ErasureProgress, Location, Section, SectionError};
+pub use shared::ArchiveHold;
 pub(crate) use shared::SharedArchive;

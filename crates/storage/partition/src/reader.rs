@@ -1,6 +1,8 @@
 //! The read side of a partition.
 
+mod checksum;
 mod committed;
+mod expiry;
 mod tiers;
 
 use std::sync::Arc;
@@ -10,16 +12,16 @@ use parking_lot::RwLock;
 use quipu_delivery::Queues;
 use quipu_segment::{
     CompactionReport, CompactionRule, Eraser, Extent, HandoverError, Hold, Prefix, Repair,
-    RepairError, SegmentReader, TrimPoint,
+    RepairError, SegmentReader,
 };
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
-use crate::archive::{ColdLog, Section, SharedArchive};
+use crate::archive::{ArchiveHold, ColdLog, Section, SharedArchive};
 use crate::error::ReadError;
-use crate::floor::{Floor, Held, HeldByStream, Wait};
-use crate::retention::{self, Cut, Limits, SealRule};
+use crate::floor::{Floor, Held, HeldByStream};
+use crate::retention::{self, SealRule};
 pub(crate) use committed::SharedTransactions;
 use committed::StableView;
 use tiers::Limit;
@@ -110,10 +112,22 @@ impl PartitionHandle {
         self.released_end().clamp(progress.log_start(), progress.high_watermark())
     }
 
+    /// The offset below which segments may be released.
+    #[must_use]
+    pub fn releasable_end(&self) -> Offset {
+        self.archive.releasable_end()
+    }
+
+    /// Whether a [`Self::release`] waits for a checkpoint.
+    #[must_use]
+    pub fn is_releasing(&self) -> bool {
+        self.archive.requested_end() > self.released_end()
+    }
+
     /// Requests the deletion of the sealed segments below `to` that are completely archived. It
     /// happens when the next checkpoint is durable, or a later one while a [`Hold`] exists.
     pub fn release(&self, to: Offset) {
-        let to = to.min(self.archive().end());
+        let to = to.min(self.releasable_end());
         let extents = self.log.extents();
         if let Some(last) = extents.iter().rfind(|extent| extent.is_sealed && extent.next <= to) {
             self.archive.request_release(last.next);
@@ -200,20 +214,6 @@ impl PartitionHandle {
         Ok(Some(batches))
     }
 
-    /// CRC32C of everything that a reader can see. Replicas with equal progress have equal
-    /// checksums.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn checksum(&self) -> Result<(Progress, u32), ReadError> {
-        let progress = self.progress();
-        let from = progress.log_start();
-        let until = progress.high_watermark();
-        let crc =
-            self.log.checksum(from, until).map_err(|error| self.map_read_error(error, from))?;
-        Ok((progress, crc))
-    }
-
     /// Like [`Self::checksum`], for a compacted partition. Covers only the newest committed record of
     /// each key, because replicas compact independently.
     ///
@@ -271,6 +271,24 @@ impl PartitionHandle {
     #[must_use]
     pub fn hold(&self) -> Hold {
         self.log.hold()
+    }
+
+    /// Like [`Self::hold`], for the archived objects from `start` on.
+    #[must_use]
+    pub fn hold_archive(&self, start: Offset) -> ArchiveHold {
+        self.archive.hold(start)
+    }
+
+    /// Whether a [`Hold`] or an [`ArchiveHold`] exists.
+    #[must_use]
+    pub fn is_copied(&self) -> bool {
+        self.eraser().is_held() || self.archive.held_start().is_some()
+    }
+
+    /// The first offset that the archive must keep: the log start, unless a hold is lower.
+    #[must_use]
+    pub fn kept_start(&self) -> Offset {
+        self.cold.kept_start()
     }
 
     /// One unreadable offset in each segment that was found damaged when the partition was opened.
@@ -381,87 +399,6 @@ impl PartitionHandle {
     /// Sets [`Self::held_by_stream`].
     pub fn set_held_by_stream(&self, held: Option<HeldByStream>) {
         self.held_by_stream.send_replace(held);
-    }
-
-    /// Returns the prefix that retention may delete at `now`; see [`retention::cut`]. `idle_since`
-    /// is the time since which the partition has received no writes, if known. The first call after
-    /// a restart may scan the active segment.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn retention_cut(
-        &self,
-        limits: Limits,
-        wait: Option<Wait>,
-        now: TimestampMs,
-        idle_since: Option<TimestampMs>,
-        aged_segments_max: usize,
-    ) -> Result<Option<Cut>, ReadError> {
-        let progress = self.progress();
-        let find_cut = || {
-            let mut extents = self.log.extents();
-            retention::correct_future_timestamps(
-                &mut extents,
-                now,
-                limits.ahead_ms,
-                idle_since,
-                |segment| self.log.written_at(segment.base),
-            );
-
-            let written_at = |segment: &Extent| {
-                let at = self.log.written_at(segment.base)?;
-                (!retention::is_ahead(at, now, limits.ahead_ms)).then_some(at)
-            };
-            let held = wait
-                .zip(limits.age_ms)
-                .and_then(|(wait, age_ms)| wait.extend(&mut extents, age_ms, now, written_at));
-            self.held.send_replace(held);
-            retention::cut(&extents, progress, limits, now, aged_segments_max)
-        };
-
-        if let Some(cut) = find_cut() {
-            return Ok(Some(cut));
-        }
-
-        // Scan the active segment for its largest timestamp only if nothing else can be deleted. In
-        // that case the active segment may be the only segment left.
-        if limits.age_ms.is_some()
-            && self.active_extent().is_some_and(|active| active.max_timestamp.is_none())
-        {
-            let from = progress.log_start();
-            self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
-            return Ok(find_cut());
-        }
-
-        match limits.bytes {
-            Some(bytes) => self.cut_within(progress, bytes),
-            None => Ok(None),
-        }
-    }
-
-    /// Returns the deletable prefix of a segment that is itself larger than the size limit.
-    fn cut_within(
-        &self,
-        progress: Progress,
-        retained_bytes: u64,
-    ) -> Result<Option<Cut>, ReadError> {
-        let log_start = progress.log_start();
-        let point = self
-            .log
-            .find_trim_point(log_start, retained_bytes, retention::FREED_BYTES_MIN)
-            .map_err(|error| self.map_read_error(error, log_start))?;
-        let Some(TrimPoint { offset, freed_bytes }) = point else { return Ok(None) };
-        if offset > progress.high_watermark() {
-            return Ok(None);
-        }
-
-        Ok(Some(Cut {
-            to: offset,
-            records_by_age: 0,
-            records_by_size: offset.get() - log_start.get(),
-            bytes_by_age: 0,
-            bytes_by_size: freed_bytes,
-        }))
     }
 
     /// Whether the log start lies inside a sealed segment, so that [`Self::shorten`] can reclaim

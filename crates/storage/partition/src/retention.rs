@@ -4,6 +4,8 @@
 //! too old. This includes the active segment, so an idle topic eventually becomes empty. By size, a
 //! sealed segment is deleted if the remaining segments still hold at least as many bytes as the
 //! limit.
+//!
+//! Below the archive end, objects take the place of segments.
 
 use quipu_segment::Extent;
 use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
@@ -26,6 +28,15 @@ impl Limits {
     pub const fn is_unlimited(&self) -> bool {
         self.age_ms.is_none() && self.bytes.is_none()
     }
+}
+
+/// How retention treats the archived objects that are listed in the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CatalogUse {
+    /// If some may be due, the catalog must be in memory.
+    Entries,
+    /// They are deleted only all together, which needs no bucket.
+    Summary,
 }
 
 /// When to seal an active segment that receives no writes.

@@ -159,10 +159,8 @@ fn slots_for(partition_bytes: u64) -> u32 {
 
 /// Estimates the size of a partition's holes from their share of its offsets.
 fn missing_bytes(partition: &Partition, partition_bytes: u64) -> u64 {
-    let count = |range: Range<Offset>| u128::from(range.end.get() - range.start.get());
-    let missing_offsets: u128 = partition.holes().into_iter().map(count).sum();
-    let all_offsets = count(partition.log_start..partition.end).max(1);
-    u64::try_from(u128::from(partition_bytes) * missing_offsets / all_offsets)
+    let all_offsets = u128::from(partition.end.get() - partition.log_start.get()).max(1);
+    u64::try_from(u128::from(partition_bytes) * partition.missing_offsets() / all_offsets)
         .unwrap_or(partition_bytes)
 }
 

@@ -368,3 +368,9 @@ fn the_documented_manifest_has_exactly_the_fields_of_the_code() {
     manifest.check_complete().unwrap();
     assert_eq!(serde_json::json!(manifest), json.parse::<serde_json::Value>().unwrap());
 }
+
+#[test]
+fn lost_points_count_until_fewer_offsets_are_missing_than_ever_before() {
+    let mut lost = super::LostPoints::default();
+    assert_eq!([50, 50, 70, 60, 49].map(|missing| lost.record(missing)), [1, 2, 3, 4, 1]);
+}

@@ -90,6 +90,8 @@ pub struct PlannedTopic {
     pub is_raised: bool,
     /// An estimate of the share that retention deletes immediately.
     pub expired_percent: u8,
+    /// Whether the topic is archived, but a node has no location for the archive.
+    lacks_archive: bool,
 }
 
 impl Plan {
@@ -245,6 +247,7 @@ impl Plan {
             retention_ms,
             is_raised: false,
             expired_percent: 0,
+            lacks_archive: false,
         };
 
         let preview = match self.steps.preview(topic.step(scope)).await {
@@ -255,6 +258,7 @@ impl Plan {
             Ok(preview) => preview,
         };
         topic.replication = preview.replication;
+        topic.lacks_archive = preview.lacks_archive;
 
         // The preview applies the target's current policies. In a restore of a whole cluster, the
         // backup's policies are not there yet, so use the retention that the backup recorded.
@@ -310,6 +314,12 @@ impl Plan {
         if let Some(topics) = self.topic_list(|topic| topic.replication < topic.saved.replication) {
             self.warnings
                 .push(format!("the cluster has too few nodes for the replication of {topics}"));
+        }
+        if let Some(topics) = self.topic_list(|topic| topic.lacks_archive) {
+            self.warnings.push(format!(
+                "not every node has archive.url, so the disks must hold all events of {topics}; \
+                 set it before the restore"
+            ));
         }
 
         if self.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {

@@ -1,5 +1,6 @@
 //! Compares an archived partition with its local twin, and checks how pieces are loaded.
 
+mod retention;
 mod twins;
 
 use bytes::Bytes;

@@ -106,7 +106,7 @@ pub(super) async fn serve_piece(
 
     let until = progress.high_watermark();
     let bytes_max = size_limit(bytes_max, local.consensus.bulk_rate());
-    let batches = damages.read_range(handle, from..until, bytes_max).await?;
+    let batches = damages.read_range(&local, handle, from..until, bytes_max).await?;
     let response = PieceHeader { progress, skipped }.encode_with(&batches);
 
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the

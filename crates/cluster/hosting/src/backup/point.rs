@@ -17,7 +17,7 @@ use quipu_consensus::CallError;
 use quipu_metadata::Image;
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, OnExit};
-use quipu_shard::{PartitionControl, Shard, WriteHold};
+use quipu_shard::{Shard, WriteHold};
 use quipu_types::{ClusterId, FormatLevel, NodeId, ShardId, TimestampMs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -36,8 +36,6 @@ const PAUSE_FACTOR: u32 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Limits an attempt, and so its pause of writes, whatever the caller's deadline is.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long the trim that frees the files of a view is awaited.
-const TRIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the request to drop a view. A failure is harmless, because an unused view expires.
 const DROP_TIMEOUT: Duration = Duration::from_millis(500);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -474,7 +472,10 @@ impl Leader {
         }
 
         for shard in local.shards.all() {
-            reclaim_trimmed_files(&local, &shard).await;
+            if has_trimmed_files(&shard) {
+                // After a timeout, the checkpoint continues.
+                let _ = shard.reclaim(local.commit_deadline()).await;
+            }
         }
     }
 
@@ -509,21 +510,13 @@ impl Leader {
     }
 }
 
-/// Frees the trimmed files that a view has kept on disk. Only a checkpoint deletes them, and a
-/// shard takes no checkpoint until it applies another entry. A full disk rejects appends, so this
-/// function provides the entry by repeating a trim.
-async fn reclaim_trimmed_files(local: &Node, shard: &Shard) {
-    let trim = shard.partitions().into_iter().find_map(|partition| {
-        let handle = shard.partition(partition)?;
-        let first_segment = handle.extent_of(handle.first_offset())?;
-        let to = handle.progress().log_start();
-        (first_segment.next <= to).then_some(PartitionControl::Trim { partition, to })
-    });
-
-    if let Some(trim) = trim {
-        // If this fails, an election follows, which also adds an entry.
-        let _ = shard.control(trim, Deadline::after(&local.clock, TRIM_TIMEOUT)).await;
-    }
+/// Whether a view has kept segments on disk that only another checkpoint deletes.
+fn has_trimmed_files(shard: &Shard) -> bool {
+    let mut handles = shard.partitions().into_iter().filter_map(|id| shard.partition(id));
+    handles.any(|handle| {
+        let log_start = handle.progress().log_start();
+        handle.extents().first().is_some_and(|first| first.next <= log_start)
+    })
 }
 
 fn not_led(shard: ShardId) -> String {

@@ -96,6 +96,14 @@ impl Views {
             .min()
     }
 
+    /// See [`ShardView::unhold_segments`].
+    pub(crate) fn unhold_segments(&self, shard: ShardId, partition: PartitionId) {
+        let views = self.0.lock();
+        for view in views.values().filter_map(|kept| kept.view.shards.get(&shard)) {
+            view.unhold_segments(partition);
+        }
+    }
+
     /// Makes the current views refuse reads of a partition.
     pub(crate) fn mark_replaced(&self, partition: PartitionId) {
         for KeptView { view, .. } in self.0.lock().values() {

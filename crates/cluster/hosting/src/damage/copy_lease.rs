@@ -134,7 +134,7 @@ pub(super) async fn serve_log(
     };
 
     let bytes_left = handle.bytes_between(from, until);
-    let batches = damages.read_range(handle.clone(), from..until, PIECE_BYTES).await?;
+    let batches = damages.read_range(&local, handle.clone(), from..until, PIECE_BYTES).await?;
     // The lease is checked after the read, so that it is known to have covered the read.
     let is_renewed = leases.renew(lease, partition, clock.monotonic());
     if !is_renewed {

@@ -98,7 +98,7 @@ async fn repair_location(
     let is_damaged = matches!(read, Ok(Err(ReadError::Corrupt(_))));
     let damaged_extent = if is_damaged { handle.extent_of(at) } else { None };
     let Some(extent) = damaged_extent else {
-        // The data was trimmed, or has already been repaired.
+        // The data was trimmed or released, or has already been repaired.
         damages.forget(partition, at..at.plus(1));
         return Ok(());
     };
@@ -257,7 +257,7 @@ pub(super) async fn serve_copy(
         Payload::decode(payload).ok_or("payload is not a range of a partition")?;
     let handle =
         local.own_partition(partition).ok_or("this node has no replica of the partition")?;
-    let batches = damages.read_range(handle, from..until, PIECE_BYTES).await?;
+    let batches = damages.read_range(&local, handle, from..until, PIECE_BYTES).await?;
     Ok(batches.concat().into())
 }
 

@@ -79,12 +79,12 @@ async fn scrub_all(local: &Node, damages: &Damages, interval: Duration) {
     metrics::count_scrub();
 }
 
-/// Reads one partition from start to end, and continues after a corrupt segment.
+/// Reads the segments of one partition, and continues after a corrupt segment.
 async fn scrub_partition(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
-    let mut at = handle.progress().log_start();
+    let mut at = Offset::ZERO;
     loop {
         let progress = handle.progress();
-        at = at.max(progress.log_start());
+        at = at.max(handle.local_start());
         if at >= progress.high_watermark() {
             return;
         }
@@ -105,9 +105,9 @@ async fn scrub_partition(damages: &Damages, handle: PartitionHandle, pacer: &mut
                 };
                 at = extent.next;
             }
-            // The log was trimmed in the meantime. The next iteration continues at the new log
-            // start.
-            Err(ReadError::OffsetOutOfRange { .. }) if handle.progress().log_start() > at => {}
+            // The segment was trimmed or released in the meantime. The next iteration continues at
+            // the new local start.
+            Err(_) if handle.local_start() > at => {}
             Err(error) => {
                 tracing::warn!(partition = %handle.id(), %error, "cannot scrub the partition");
                 return;

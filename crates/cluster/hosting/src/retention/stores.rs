@@ -29,11 +29,12 @@ pub(super) async fn unheld_part(
             Some(cut)
         }
         Ok(Some(floor)) => {
-            let bytes = handle.bytes_between(floor, expired_to);
-            let all_bytes = handle.bytes_between(floor, handle.progress().high_watermark());
+            let bytes = handle.retained_bytes_between(floor, expired_to);
+            let all_bytes =
+                handle.retained_bytes_between(floor, handle.progress().high_watermark());
             let held = HeldByStream::new(floor, bytes, all_bytes.saturating_sub(bytes));
             handle.set_held_by_stream(Some(held));
-            cut.below(floor, handle.bytes_between(floor, cut.to))
+            cut.below(floor, handle.retained_bytes_between(floor, cut.to))
         }
         Err(error) => {
             tracing::warn!(%partition, %error, "retention waits, because the held streams are unknown");

@@ -2,6 +2,7 @@
 //! not affect.
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_consensus::{SnapshotCursor, SnapshotSource, StateMachineError};
 use quipu_partition::{Hold, PartitionHandle};
 use quipu_types::Offset;
@@ -28,8 +29,8 @@ pub(crate) struct SourcePartition {
     pub(crate) row: ManifestRow,
     pub(crate) handle: PartitionHandle,
     /// Prevents the deletion of the files, because retention continues during the transfer and may
-    /// trim data that has not been sent yet.
-    pub(crate) _hold: Hold,
+    /// trim data that has not been sent yet. Only the view of a backup ends it early.
+    pub(crate) hold: Mutex<Option<Hold>>,
 }
 
 impl Source {

@@ -183,5 +183,5 @@ fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePa
         ownership: hosted.ownership,
         state: hosted.partition.handover().encode(),
     };
-    SourcePartition { row, _hold: handle.hold(), handle }
+    SourcePartition { row, hold: Some(handle.hold()).into(), handle }
 }

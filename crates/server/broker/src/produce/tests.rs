@@ -73,6 +73,7 @@ pub(crate) fn broker() -> Broker {
     let archiver_env = ArchiverEnv::new(Duration::from_secs(300), Rng::seeded(0));
     let archiver = Archiver::start(&node, archiver_env);
     let env = HostingEnv {
+        archiver: Arc::clone(&archiver),
         opener: Arc::new(Nothing),
         retention_interval: Duration::from_secs(30),
         scrub_interval: Duration::ZERO,

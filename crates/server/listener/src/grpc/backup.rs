@@ -88,9 +88,10 @@ fn add_to_page(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) 
             log_start: partition.progress.log_start().get(),
             high_watermark: partition.progress.high_watermark().get(),
             leader_epoch: partition.leader_epoch.get(),
-            size_bytes: partition
-                .handle
-                .bytes_between(partition.progress.log_start(), partition.progress.high_watermark()),
+            size_bytes: partition.handle.retained_bytes_between(
+                partition.progress.log_start(),
+                partition.progress.high_watermark(),
+            ),
             checkpoint: partition.checkpoint,
         }),
         Item::Position(position) => page.positions.push(v1::BackupPosition {

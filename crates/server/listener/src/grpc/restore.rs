@@ -97,5 +97,6 @@ fn encode_topic(topic: RestoringTopic) -> v1::RestoringTopic {
         losses: topic.mark.losses,
         replication: topic.replication.into(),
         retention_ms: topic.retention_ms,
+        lacks_archive: topic.lacks_archive,
     }
 }

@@ -197,7 +197,7 @@ impl<'a> ColdRead<'a> {
 
     /// Pins and returns a piece that a read from `offset` needs.
     fn get(&mut self, want: Want, offset: Offset) -> Result<Arc<Piece>, ReadError> {
-        let is_trimmed = want.object_offsets().end <= self.log.progress().log_start();
+        let is_trimmed = want.object_offsets().end <= self.log.kept_start();
         if is_trimmed || self.log.is_closed() {
             return Err(self.unreadable(offset));
         }

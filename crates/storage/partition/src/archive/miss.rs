@@ -75,6 +75,11 @@ impl ColdLog {
         *self.published.borrow()
     }
 
+    pub(crate) fn kept_start(&self) -> Offset {
+        let log_start = self.progress().log_start();
+        self.state.held_start().map_or(log_start, |held| held.min(log_start))
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.published.has_changed().is_err()
     }
@@ -136,7 +141,7 @@ impl Miss {
     #[must_use]
     pub fn is_current(&self) -> bool {
         let offsets = self.want.object_offsets();
-        let is_trimmed = offsets.end <= self.log.progress().log_start();
+        let is_trimmed = offsets.end <= self.log.kept_start();
         let location = self.log.state.section().locate(offsets.start);
         let is_replaced = location != self.section.locate(offsets.start);
         !is_trimmed && !is_replaced && !self.log.is_closed()

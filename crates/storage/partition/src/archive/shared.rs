@@ -1,7 +1,7 @@
 //! What a partition shares with its readers about its archive.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quipu_types::Offset;
@@ -18,6 +18,14 @@ pub(crate) struct SharedArchive {
     requested_end: AtomicU64,
     /// The segments below this offset may be deleted at any moment.
     released_end: AtomicU64,
+    holds: Mutex<Vec<Weak<Offset>>>,
+}
+
+/// Keeps the objects from an offset on readable after a trim. Only this replica knows of it, so
+/// another leader may sweep them.
+#[derive(Debug)]
+pub struct ArchiveHold {
+    _start: Arc<Offset>,
 }
 
 impl SharedArchive {
@@ -26,6 +34,7 @@ impl SharedArchive {
             section: Mutex::new(section),
             requested_end: AtomicU64::new(released_end.get()),
             released_end: AtomicU64::new(released_end.get()),
+            holds: Mutex::default(),
         }
     }
 
@@ -37,12 +46,31 @@ impl SharedArchive {
         *self.section.lock() = Arc::clone(section);
     }
 
+    pub(crate) fn hold(&self, start: Offset) -> ArchiveHold {
+        let start = Arc::new(start);
+        let mut holds = self.holds.lock();
+        holds.retain(|hold| hold.strong_count() > 0);
+        holds.push(Arc::downgrade(&start));
+        ArchiveHold { _start: start }
+    }
+
+    pub(crate) fn held_start(&self) -> Option<Offset> {
+        self.holds.lock().iter().filter_map(Weak::upgrade).map(|start| *start).min()
+    }
+
+    pub(crate) fn releasable_end(&self) -> Offset {
+        if quipu_failpoint::is_planted("plant.archive.release-early") {
+            return Offset::new(u64::MAX);
+        }
+        self.section().end()
+    }
+
     pub(crate) fn requested_end(&self) -> Offset {
         Offset::new(self.requested_end.load(Ordering::Acquire))
     }
 
     pub(crate) fn request_release(&self, to: Offset) {
-        debug_assert!(to <= self.section().end(), "only archived records are released");
+        debug_assert!(to <= self.releasable_end(), "only archived records are released");
         self.requested_end.fetch_max(to.get(), Ordering::AcqRel);
     }
 

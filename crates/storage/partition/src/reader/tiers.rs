@@ -169,7 +169,7 @@ impl PartitionHandle {
 }
 
 /// The bytes of a segment from an offset on, if all its records had the same size.
-fn bytes_from(extent: &Extent, from: Offset) -> u64 {
+pub(super) fn bytes_from(extent: &Extent, from: Offset) -> u64 {
     if from <= extent.base {
         return extent.bytes;
     }

@@ -218,6 +218,7 @@ impl Process {
         let archiver_env = ArchiverEnv::new(Duration::from_secs(1), Rng::seeded(self.draw()));
         let archiver = Archiver::start(&node, archiver_env);
         let env = HostingEnv {
+            archiver: Arc::clone(&archiver),
             opener: Arc::new(opener),
             retention_interval: broker_env.retention_interval(),
             scrub_interval: Duration::ZERO,

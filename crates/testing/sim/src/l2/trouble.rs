@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::{Admin, Codec};
-use quipu_partition::retention::Limits;
+use quipu_partition::retention::{CatalogUse, Limits};
 use quipu_runtime::{Deadline, Rng};
 use quipu_shard::PartitionControl;
 use quipu_types::{NodeId, PartitionId, ShardId, TimestampMs};
@@ -133,8 +133,9 @@ impl Trouble {
             let deadline = Deadline::after(process.clock(), Duration::from_secs(5));
             for partition in shard.partitions() {
                 let handle = shard.partition(partition);
-                let cut = handle
-                    .and_then(|handle| handle.retention_cut(limits, None, far, None, 16).ok()?);
+                let cut = handle.and_then(|handle| {
+                    handle.retention_cut(limits, None, far, None, 16, CatalogUse::Summary).ok()?
+                });
                 let Some(to) = cut.map(|cut| cut.to) else { continue };
                 let (shard, command) = (shard.clone(), PartitionControl::Trim { partition, to });
                 self.env.cluster_env.spawn("wrong retention", async move {

@@ -105,7 +105,7 @@ impl Twins {
         self.cold.apply_archive(None, &section).unwrap();
         self.cold.publish();
 
-        self.cold().release(section.end());
+        self.cold().release(Offset::new(u64::MAX));
         self.cold.checkpoint().unwrap();
         self.cold.checkpoint_is_durable();
         assert!(self.cold().first_offset() > Offset::ZERO, "segments are deleted");
@@ -131,6 +131,8 @@ impl Twins {
             index_bytes: object.summary.index_bytes,
             digest: object.summary.index_sha256,
             max_timestamp: object.summary.max_timestamp,
+            retention_time: object.max_batch_timestamp,
+            written_at: TimestampMs::new(1_000),
             ..Entry::default()
         };
         self.bucket.insert(&path(entry.name()), object.bytes);
