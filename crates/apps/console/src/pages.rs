@@ -1,6 +1,7 @@
 //! The pages that only read.
 
 pub(crate) mod access;
+mod archive;
 pub(crate) mod audit;
 pub(crate) mod dead_letters;
 pub(crate) mod download;

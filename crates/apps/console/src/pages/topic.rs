@@ -9,6 +9,7 @@ use quipu_insight::summary::Summary;
 use quipu_insight::text;
 use quipu_types::topic_settings::{KeyDoc, SECTIONS, Section};
 
+use super::archive;
 use crate::actions::{Action, Kind};
 use crate::history::{self, Subject};
 use crate::parts::{self, Tab, Tone, figure, row};
@@ -121,12 +122,17 @@ fn figures_of(description: &TopicDescription, summary: &Summary) -> Markup {
     } else {
         None
     };
+    let archive_link = html! {
+        @if archive::is_used_by(description) {
+            a href=(Url::topic(name).join("partitions")) { "with the archive" }
+        }
+    };
 
     html! {
         (parts::incomplete_notice(summary))
         div.figures.compact {
             (figure("Records", complete(shown::number(topic.records)), ""))
-            (figure("Size", complete(text::bytes(topic.bytes)), ""))
+            (figure("Size", complete(text::bytes(topic.bytes)), archive_link))
             (retention_figure(description))
             (figure(
                 "Written",
@@ -178,6 +184,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     leaders::complete_topics(&viewer.admin, std::slice::from_mut(&mut topic)).await;
     let charts = history::section(viewer, Subject::Topic { name: &topic.name }).await?;
     let largest_bytes = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
+    let archive_totals = archive::is_used_by(&topic).then(|| archive::totals(&topic.partitions));
     let pager = parts::keep_page(viewer, &mut topic.partitions)?;
 
     let rows = topic.partitions.iter().map(|partition| {
@@ -214,6 +221,11 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
         (charts)
         (buttons)
         (parts::table("Partitions", &columns, rows))
+        @if let Some(totals) = archive_totals {
+            h2 { "Archive" }
+            (totals)
+            (archive::table(&topic.partitions))
+        }
         (pager)
     };
     Reply::live(&topic.name, body)
