@@ -24,6 +24,7 @@ mod sweep;
 mod tokens;
 mod upload;
 mod verify;
+mod warnings;
 
 pub use archiver::{Archiver, ArchiverEnv};
 pub use claim::ClaimPlan;

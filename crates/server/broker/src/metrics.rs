@@ -33,7 +33,7 @@ const PANICS: &str = "quipu_request_panics_total";
 const FETCH_MEMORY: &str = "quipu_fetch_memory_bytes";
 
 /// Error codes that are not the client's fault.
-const FAULTS: [ErrorCode; 8] = [
+const FAULTS: [ErrorCode; 9] = [
     ErrorCode::LeadershipLost,
     ErrorCode::ControllerUnavailable,
     ErrorCode::NotEnoughReplicas,
@@ -41,6 +41,7 @@ const FAULTS: [ErrorCode; 8] = [
     ErrorCode::Overloaded,
     ErrorCode::DeadlineExceeded,
     ErrorCode::DataCorrupt,
+    ErrorCode::ArchiveUnavailable,
     ErrorCode::Internal,
 ];
 

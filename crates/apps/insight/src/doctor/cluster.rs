@@ -192,9 +192,15 @@ fn is_diagnosed(problem: &Problem) -> bool {
 }
 
 /// The finding that passes on a problem that nodes report.
+#[expect(clippy::wildcard_enum_match_arm, reason = "most problems share one kind")]
 fn reported_finding(problem: &Problem, reporters: Vec<u64>) -> Finding {
-    let is_stop = matches!(problem, Problem::ShardStopped { .. });
-    let kind = if is_stop { "shard-stopped" } else { "node-reports" };
+    let kind = match problem {
+        Problem::ShardStopped { .. } => "shard-stopped",
+        Problem::ArchiveStalled { .. } => "archive-stalled",
+        Problem::ArchiveDamaged { .. } => "archive-damaged",
+        Problem::ArchiveConflict { .. } => "archive-conflict",
+        _ => "node-reports",
+    };
     let advice = problem.advice().unwrap_or_else(|| general_advice(problem).to_owned());
     Finding::new(Severity::Error, kind, Place::Nodes(reporters), problem.what(), advice)
 }
@@ -202,6 +208,11 @@ fn reported_finding(problem: &Problem, reporters: Vec<u64>) -> Finding {
 /// What to do about a problem that has no advice of its own.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the log helps with every kind")]
 fn general_advice(problem: &Problem) -> &'static str {
+    if matches!(problem, Problem::ArchiveStalled { .. }) {
+        return "check the bucket, and this node's archive.url, credentials and mounts; the node \
+                retries by itself, and its disk fills until uploads work";
+    }
+
     let rejection = match problem {
         Problem::RejectedByPeer { cause, .. } | Problem::PeerRejected { cause, .. } => Some(*cause),
         Problem::DuplicatePeer { .. } => Some(RejectionCause::Duplicate),
@@ -224,7 +235,7 @@ fn general_advice(problem: &Problem) -> &'static str {
 #[cfg(test)]
 mod tests {
     use quipu_types::health::{MissingVoters, StopCause};
-    use quipu_types::{LogIndex, NodeId, ShardId};
+    use quipu_types::{LogIndex, NodeId, PartitionIndex, ShardId};
 
     use super::*;
     use crate::doctor::samples;
@@ -298,6 +309,27 @@ mod tests {
         assert_eq!(kinds(&found), ["shard-stopped: nodes 1, 2, 3"]);
         assert_eq!(found[0].what, "entry 30 of shard 1 cannot be applied: bundle ends early");
         assert_eq!(found[0].advice, stopped.advice().unwrap());
+    }
+
+    #[test]
+    fn each_problem_of_the_archive_has_its_own_kind_and_remedy() {
+        let damaged = Problem::ArchiveDamaged {
+            topic: "fees".parse().unwrap(),
+            partition: PartitionIndex::new(0),
+            url: String::new(),
+        };
+        for (problem, kind, remedy) in [
+            (Problem::ArchiveStalled { reason: String::new() }, "archive-stalled", "archive.url"),
+            (Problem::ArchiveConflict { url: String::new() }, "archive-conflict", "archive claim"),
+            (damaged, "archive-damaged", "backup"),
+        ] {
+            let mut views = samples::views(3);
+            samples::all(&mut views, |cluster| cluster.problems = vec![problem.clone()]);
+
+            let found = findings(&sample(views.clone()), &sample(views));
+            assert_eq!(kinds(&found), [format!("{kind}: nodes 1, 2, 3")]);
+            assert!(found[0].advice.contains(remedy), "{}", found[0].advice);
+        }
     }
 
     #[test]

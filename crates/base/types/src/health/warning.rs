@@ -33,6 +33,8 @@ pub enum WarningKind {
     Restore,
     /// An unfinished erasure.
     Erasure,
+    /// The limits and settings of the archive.
+    Archive,
     /// A subject that only a newer release knows.
     Unknown,
 }
@@ -48,6 +50,7 @@ impl WarningKind {
             Self::Disk => "disk",
             Self::Restore => "restore",
             Self::Erasure => "erasure",
+            Self::Archive => "archive",
             Self::Unknown => "unknown",
         }
     }

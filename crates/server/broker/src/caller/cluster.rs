@@ -38,6 +38,7 @@ impl Caller {
         let mut warnings = (self.gate.state.findings)();
         warnings.extend(self.gate.issuer_warnings());
         warnings.extend(self.broker().restorer().warnings());
+        warnings.extend(self.broker().inner.archiver.warnings());
         if let Some(warning) = self.broker().erasure().warning() {
             warnings.push(warning);
         }

@@ -1,0 +1,138 @@
+//! Warns about an archive that works now, but needs a decision of the operator.
+
+use std::collections::BTreeSet;
+
+use quipu_metadata::{Image, TopicConfig};
+use quipu_partition::archive::Catalog;
+use quipu_types::health::{NodeWarning, WarningKind};
+use quipu_types::named;
+
+use crate::archiver::Archiver;
+
+impl Archiver {
+    /// Only one node reports each warning: the partition's leader, or the controller.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<NodeWarning> {
+        let image = self.node.image();
+        if image.archive.is_none() {
+            return Vec::new();
+        }
+
+        let mut warnings = Vec::from_iter(self.large_catalogs(&image));
+        if self.node.metadata.is_controller() {
+            warnings.extend(missing_backup(&image));
+            warnings.extend(short_retentions(&image));
+        }
+        warnings
+    }
+
+    fn large_catalogs(&self, image: &Image) -> Option<NodeWarning> {
+        let mut topics = BTreeSet::new();
+        for partition in self.archived_partitions(image) {
+            let Ok(led) = self.led(partition) else { continue };
+            let section = led.hosted.handle.archive();
+            let entry_count = section.catalog().map_or(0, |catalog| catalog.entry_count as usize);
+            if led.topic.config.is_archived && entry_count >= Catalog::ENTRIES_MAX / 2 {
+                topics.insert(led.topic.name.clone());
+            }
+        }
+        if topics.is_empty() {
+            return None;
+        }
+
+        let problem = format!(
+            "partitions of {} have reached half of the limit of {} archived objects, at which \
+             their uploads stop",
+            named("topic", topics),
+            Catalog::ENTRIES_MAX
+        );
+        let advice =
+            "lower the retention, add partitions, or raise segment-bytes if it is below 32MiB";
+        Some(warning(problem, advice))
+    }
+}
+
+fn missing_backup(image: &Image) -> Option<NodeWarning> {
+    let has_objects = image.topics.values().any(|topic| topic.was_archived);
+    if !has_objects || image.last_backup_ms.is_some() {
+        return None;
+    }
+
+    let problem = "the cluster has an archive but has never had a backup: events that have left \
+                   the disks have no other copy";
+    let advice = "schedule backups to a location outside the archive: quipu backup create LOCATION";
+    Some(warning(problem.to_owned(), advice))
+}
+
+fn short_retentions(image: &Image) -> Option<NodeWarning> {
+    let mut topics = Vec::new();
+    for topic in image.listed_topics() {
+        if topic.config.is_archived && expires_before_release(&image.effective(topic)) {
+            topics.push(&topic.name);
+        }
+    }
+    if topics.is_empty() {
+        return None;
+    }
+
+    let problem = format!(
+        "the retention of {} is not longer than the local retention, so the archive keeps no more \
+         than the disks",
+        named("topic", topics)
+    );
+    let advice = "retention-time and retention-bytes also delete archived events: raise them, \
+                  lower local-retention-time, or set archive=off";
+    Some(warning(problem, advice))
+}
+
+/// Whether retention deletes every record before a local limit releases it.
+///
+/// A topic without local limits is exempt, because it deliberately uses all of the free disk space.
+fn expires_before_release(config: &TopicConfig) -> bool {
+    let has_local_limit =
+        config.local_retention_ms.is_some() || config.local_retention_bytes.is_some();
+    let releases_by_age = is_lower(config.local_retention_ms, config.retention_ms);
+    let releases_by_size = is_lower(config.local_retention_bytes, config.retention_bytes);
+
+    config.cleanup.is_deleted() && has_local_limit && !releases_by_age && !releases_by_size
+}
+
+/// `None` is unlimited.
+fn is_lower(limit: Option<u64>, other: Option<u64>) -> bool {
+    limit.unwrap_or(u64::MAX) < other.unwrap_or(u64::MAX)
+}
+
+fn warning(problem: String, advice: &str) -> NodeWarning {
+    let advice = advice.to_owned();
+    NodeWarning { kind: WarningKind::Archive, problem, advice, is_accepted: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_metadata::topic_config::Cleanup;
+
+    use super::*;
+
+    #[test]
+    fn a_retention_is_too_short_only_if_no_local_limit_can_take_effect() {
+        let equal = || TopicConfig {
+            retention_ms: Some(5),
+            local_retention_ms: Some(5),
+            retention_bytes: Some(100),
+            ..TopicConfig::default()
+        };
+
+        for (config, expected) in [
+            (equal(), true),
+            (TopicConfig { retention_ms: Some(4), ..equal() }, true),
+            (TopicConfig { retention_ms: Some(6), ..equal() }, false),
+            (TopicConfig { retention_ms: None, ..equal() }, false),
+            (TopicConfig { local_retention_ms: None, ..equal() }, false),
+            (TopicConfig { local_retention_bytes: Some(100), ..equal() }, true),
+            (TopicConfig { local_retention_bytes: Some(99), ..equal() }, false),
+            (TopicConfig { cleanup: Cleanup::None, ..equal() }, false),
+        ] {
+            assert_eq!(expires_before_release(&config), expected, "{config:?}");
+        }
+    }
+}
