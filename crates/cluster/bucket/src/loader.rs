@@ -61,8 +61,8 @@ struct State {
     warnings: LogLimiter,
 }
 
-/// A load that a reader has started or joined. It pins its data, so keep it until the read has been
-/// repeated. Dropping it does not cancel the load.
+/// A load that a reader has started or joined. It pins the missed piece, so keep it until the read
+/// has been repeated. Dropping it does not cancel the load.
 #[derive(Clone, Debug)]
 pub struct Load {
     miss: Miss,
@@ -148,7 +148,7 @@ impl Loader {
         };
         let previous_failure = state.failures.get(&key).and_then(|failure| failure.if_recent(now));
         match flight {
-            Ok(flight) => Load { miss, outcome: flight.join(now), previous_failure },
+            Ok(flight) => Load { miss, outcome: flight.join(key, now), previous_failure },
             Err(error) => Load::done(miss, Err(error)),
         }
     }

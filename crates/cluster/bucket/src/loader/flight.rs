@@ -1,16 +1,17 @@
 //! The task of one load: it waits for its share, sends the request, and reads ahead.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_partition::ArchiveError;
-use quipu_partition::archive::{Miss, PieceKey, PieceRequest};
+use quipu_partition::archive::{Miss, Piece, PieceKey, PieceRequest};
 use quipu_runtime::{OnExit, run_blocking};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::shares::{Admission, Reader};
+use super::shares::{Admission, Reader, shrink_memory};
 use super::{Loader, Outcome, READER_GRACE, State, stopping, unavailable};
 use crate::error::BucketError;
 
@@ -31,8 +32,8 @@ const FAILURES_MAX: usize = 4_096;
 /// What a load's task shares with its readers.
 pub(super) struct Flight {
     outcome: watch::Receiver<Option<Outcome>>,
-    /// When a reader last missed one of its pieces. `None` if it only reads ahead.
-    missed_at: Mutex<Option<Duration>>,
+    /// When a reader last missed each piece. Empty if the load only reads ahead.
+    missed: Mutex<BTreeMap<PieceKey, Duration>>,
 }
 
 /// The failed load of a piece.
@@ -54,13 +55,18 @@ struct Task {
 }
 
 impl Flight {
-    pub(super) fn join(&self, now: Duration) -> watch::Receiver<Option<Outcome>> {
-        *self.missed_at.lock() = Some(now);
+    pub(super) fn join(&self, key: PieceKey, now: Duration) -> watch::Receiver<Option<Outcome>> {
+        self.missed.lock().insert(key, now);
         self.outcome.clone()
     }
 
     fn missed_at(&self) -> Option<Duration> {
-        *self.missed_at.lock()
+        self.missed.lock().values().max().copied()
+    }
+
+    fn missed_among(&self, pieces: &[Arc<Piece>]) -> Vec<Arc<Piece>> {
+        let missed = self.missed.lock();
+        pieces.iter().filter(|piece| missed.contains_key(&piece.key())).cloned().collect()
     }
 }
 
@@ -110,7 +116,7 @@ impl Loader {
         let admission = state.shares.admit(reader, request.size_bytes())?;
 
         let (sender, outcome) = watch::channel(None);
-        let flight = Arc::new(Flight { outcome, missed_at: Mutex::new(None) });
+        let flight = Arc::new(Flight { outcome, missed: Mutex::default() });
         for key in request.keys() {
             state.flights.insert(key, Arc::clone(&flight));
         }
@@ -160,21 +166,26 @@ impl Task {
             sleep(BACKOFF).await;
         }
 
-        let memory = self.admission.memory().await;
+        let mut memory = self.admission.memory().await;
         let outcome = self.load().await;
-        let first_piece = outcome.as_ref().ok().and_then(|pieces| pieces.first());
-        let first_use = first_piece.map(|piece| piece.first_use());
         self.record(&outcome);
 
-        // A waiting reader pins the pieces itself. For one that polls, this task pins them, and
-        // keeps its memory so that further loads wait.
-        let is_polled = self.flight.missed_at().is_some() && !self.has_waiter();
-        self.outcome.send_replace(Some(outcome));
+        // Only the missed pieces are pinned. The cache has the rest of a run, and may evict it.
+        let loaded = outcome.as_deref().unwrap_or_default();
+        let missed = self.flight.missed_among(loaded);
+        let first_use = missed.first().or(loaded.first()).map(|piece| piece.first_use());
+        shrink_memory(&mut memory, missed.iter().map(|piece| piece.memory_bytes()).sum());
+
+        // A waiting reader pins them itself. For one that polls, this task pins them, and keeps
+        // their memory so that further loads wait.
+        let is_polled = !missed.is_empty() && !self.has_waiter();
+        let reservation = is_polled.then_some((self.miss.clone(), missed.clone(), memory));
+        self.outcome.send_replace(Some(outcome.and(Ok(missed))));
 
         let loader = self.loader.clone();
         let reader = self.reader.clone();
         let begun = self.miss.unpinned();
-        let reservation = is_polled.then_some((self, memory));
+        drop(self);
 
         let Some(first_use) = first_use else { return };
         if !is_polled && !reader.is_sequential {

@@ -117,8 +117,10 @@ impl Shares {
             return Arc::clone(pool);
         }
 
-        // Forget the readers that have no load.
-        self.readers.retain(|_, pool| Arc::strong_count(pool) > 1);
+        // Forget the readers that have no load and no memory.
+        self.readers.retain(|_, pool| {
+            Arc::strong_count(pool) > 1 || Arc::strong_count(&pool.memory_kib) > 1
+        });
         let pool = Pool::new(1, self.load_kib_max);
         self.readers.insert(reader.clone(), Arc::clone(&pool));
         pool
@@ -143,6 +145,15 @@ impl Admission {
             permits.push(permit.expect("the semaphore is never closed"));
         }
         permits
+    }
+}
+
+/// Returns the memory of a load to its pools, except for `kept_bytes`.
+pub(super) fn shrink_memory(memory: &mut [OwnedSemaphorePermit], kept_bytes: u64) {
+    for permit in memory {
+        if let Some(kept) = permit.split(to_kib(kept_bytes) as usize) {
+            *permit = kept;
+        }
     }
 }
 

@@ -218,3 +218,33 @@ async fn a_block_stays_readable_until_it_is_evicted_or_forgotten() {
     twins.loader.forget(twins.cold().id().topic);
     assert!(!is_readable(79));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_load_pins_only_the_missed_block_of_its_run() {
+    for is_waiting in [false, true] {
+        let twins = plain_twins(LARGE_CACHE);
+        let is_readable = |offset| twins.cold().read(Offset::new(offset), 1).is_ok();
+        let load = || twins.loader.load(miss_at(&twins, 40), &Reader::sequential("a"));
+        load().wait().await.unwrap();
+
+        let _run = is_waiting.then_some(load());
+        sleep(LATENCY).await;
+        assert!(is_readable(79));
+
+        twins.loader.forget(twins.cold().id().topic);
+        assert!(!is_readable(79));
+        assert!(is_readable(40));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runs_that_are_never_read_leave_memory_for_further_loads() {
+    let mut shares = Shares::new(LARGE_CACHE);
+    let mut reservations = Vec::new();
+    while reservations.len() < 100 {
+        let admission = shares.admit(&Reader::sequential("a"), 4 << 20).unwrap();
+        let mut memory = tokio::time::timeout(LATENCY, admission.memory()).await.unwrap();
+        shares::shrink_memory(&mut memory, 128 << 10);
+        reservations.push(memory);
+    }
+}
