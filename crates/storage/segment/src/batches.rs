@@ -9,7 +9,7 @@ use crate::window::to_u64;
 /// Whole stored batches, in order, without a gap.
 #[derive(Debug)]
 pub(crate) struct Batches {
-    batches: Vec<Bytes>,
+    pub(crate) batches: Vec<Bytes>,
     bytes: usize,
     bytes_max: usize,
     /// Whether the first batch is returned regardless of its size.

@@ -16,6 +16,7 @@ use crate::window::{to_u64, to_usize};
 #[derive(Debug)]
 pub struct Block {
     batches: Vec<ValidatedBatch>,
+    stored_bytes: usize,
 }
 
 /// A read that collects batches from consecutive blocks.
@@ -35,14 +36,13 @@ impl Block {
 
         let mut batches = verify(entry, Bytes::copy_from_slice(stored))?;
         batches.shrink_to_fit();
-        Ok(Self { batches })
+        Ok(Self { batches, stored_bytes: length })
     }
 
     /// The memory that the block occupies.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let stored_bytes: usize = self.batches.iter().map(|batch| batch.bytes().len()).sum();
-        to_u64(stored_bytes + size_of_val(self.batches.as_slice()))
+        to_u64(self.stored_bytes + size_of_val(self.batches.as_slice()))
     }
 
     /// The header of the first batch that ends after `offset`.
@@ -97,6 +97,7 @@ impl BlockRead {
     /// Adds the batches that fit. `block` must have [`Self::next_offset`].
     pub fn extend(&mut self, block: &Block) {
         let out = &mut self.0;
+        let earlier_count = out.batches.len();
         for batch in block.batches_from(out.next) {
             let header = batch.header();
             assert!(header.base_offset <= out.next, "a read skips no offset");
@@ -108,6 +109,15 @@ impl BlockRead {
             }
             if out.is_done() {
                 break;
+            }
+        }
+
+        // A slice keeps the whole block allocated, but a caller accounts only for its batches.
+        let added = &mut out.batches[earlier_count..];
+        let added_bytes: usize = added.iter().map(Bytes::len).sum();
+        if added_bytes < block.stored_bytes / 2 {
+            for batch in added {
+                *batch = Bytes::copy_from_slice(batch);
             }
         }
     }

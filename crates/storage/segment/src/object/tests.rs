@@ -60,3 +60,17 @@ fn a_batch_that_leaves_a_gap_is_rejected() {
     let gap = InvalidObject::Offsets { expected: Offset::new(1), found: Offset::new(2) };
     assert_eq!(builder.push(third), Err(gap));
 }
+
+#[test]
+fn only_a_read_of_most_of_a_block_shares_its_memory() {
+    let BuiltObject { bytes, summary, .. } = build(&stored(), BLOCK_BYTES);
+    let (mut batches, index) = bytes.split_at(summary.batch_bytes as usize);
+    let index = ObjectIndex::decode(&summary, index).unwrap();
+    let block = Block::take(&index.blocks()[0], &mut batches).unwrap();
+
+    for (until, is_copy) in [(1, true), (2, false)] {
+        let mut read = BlockRead::new(Offset::ZERO, Offset::new(until), usize::MAX);
+        read.extend(&block);
+        assert_eq!(read.finish()[0].is_unique(), is_copy);
+    }
+}
