@@ -35,6 +35,12 @@ impl Deadline {
         self.remaining(clock).is_zero()
     }
 
+    /// The deadline after half of the remaining time, which leaves time to report a failed wait.
+    #[must_use]
+    pub fn halfway(self, clock: &Clock) -> Self {
+        Self::after(clock, self.remaining(clock) / 2)
+    }
+
     /// The earlier of two deadlines.
     #[must_use]
     pub fn earlier(self, other: Self) -> Self {

@@ -181,7 +181,8 @@ impl Search {
             let log = handle.clone();
             let find = move || log.offset_for_timestamp(since);
             let reader = ColdReader::random(principal);
-            start = match self.node.read(&reader, Some(deadline), find).await {
+            let archive_deadline = deadline.halfway(&self.node.clock);
+            start = match self.node.read(&reader, Some(archive_deadline), find).await {
                 Ok(Some((offset, _))) => offset,
                 Ok(None) => end,
                 // The log was trimmed during the lookup.
@@ -217,7 +218,7 @@ impl Search {
             }
 
             let load = pin.insert(self.node.load(miss, &ColdReader::sequential(principal)));
-            load.wait_until(deadline, clock).await.map_err(FetchError::from)?;
+            load.wait_until(deadline.halfway(clock), clock).await.map_err(FetchError::from)?;
         }
     }
 }

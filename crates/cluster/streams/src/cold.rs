@@ -33,7 +33,7 @@ impl Streams {
         }
 
         let reader = ColdReader::random(principal);
-        let deadline = Some(self.archive_deadline(deadline));
+        let deadline = Some(deadline.halfway(&self.node.clock));
         let mut loads = Vec::new();
         for offset in offsets {
             let log = handle.clone();
@@ -64,13 +64,7 @@ impl Streams {
         let streams = Arc::clone(self);
         let job = move |_: &Indexes| split_index_error(read(&streams));
         let reader = ColdReader::random(principal);
-        self.indexes.run_cold_job(&reader, Some(self.archive_deadline(deadline)), job).await?
-    }
-
-    /// A wait ends before the call's deadline, so that the caller learns the cause.
-    fn archive_deadline(&self, deadline: Deadline) -> Deadline {
-        let clock = &self.node.clock;
-        Deadline::after(clock, deadline.remaining(clock) / 2)
+        self.indexes.run_cold_job(&reader, Some(deadline.halfway(&self.node.clock)), job).await?
     }
 }
 

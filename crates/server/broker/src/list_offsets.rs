@@ -109,6 +109,8 @@ impl Broker {
         let known = self.node.image_with_partitions(partitions, deadline).await;
         let confirmations = self.confirm_leadership(&known, queries, deadline).await;
         let reader = ColdReader::random(&principal.to_string());
+        // If the archive hangs, the local results must still reach the client in time.
+        let deadline = deadline.halfway(self.clock());
 
         let mut results = Vec::with_capacity(queries.len());
         for chunk in queries.chunks(CONCURRENT_LOOKUPS_MAX) {

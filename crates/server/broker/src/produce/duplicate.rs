@@ -3,6 +3,8 @@
 //! Apply recognises a duplicate by its producer id, epoch and sequence alone. If two producers use
 //! one id, the stored batch has other records, and an acknowledgement would lose the new ones.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quipu_node::ColdReader;
 use quipu_partition::ReadError;
@@ -21,6 +23,10 @@ use crate::Broker;
 /// batch may be stored, and they should retry. The retry finds the partition's new leader or its
 /// repaired segment.
 const UNKNOWN_OUTCOME: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
+
+/// How long a comparison waits for the archive, and so delays the later responses of its connection.
+/// The load continues for the next retry.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A batch of an idempotent producer, kept until it is known whether it is a duplicate.
 #[derive(Debug)]
@@ -60,6 +66,7 @@ impl SentBatch {
             // Other writes need the permit, and must not wait for the archive.
             drop(permit);
             let reader = ColdReader::random("duplicates");
+            let deadline = deadline.earlier(Deadline::after(broker.clock(), LOAD_TIMEOUT));
             stored = broker.node.read(&reader, Some(deadline), read).await;
             permit = broker.inner.inspection_permits.acquire().await;
         }
