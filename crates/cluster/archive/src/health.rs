@@ -69,6 +69,8 @@ impl Archiver {
 
     fn damaged(&self, image: &Image) -> Option<Problem> {
         let mut damaged = self.node.loader.damaged();
+        // A follower that lags may still name an object that its leader has deleted.
+        damaged.retain(|(partition, _)| self.led(*partition).is_ok());
         damaged.extend(self.verified_damage());
 
         damaged.into_iter().find_map(|(partition, url)| {
