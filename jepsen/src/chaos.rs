@@ -11,7 +11,7 @@ use quipu_testkit::SlowDisk;
 use crate::checker::{Checker, Report, Verdict};
 use crate::cluster::{Cluster, FaultEquipment, Lab};
 use crate::figures::Figures;
-use crate::history::{Event, FETCHES, GROUPS, LOG, Limits, Phase, Reader, Recorder, Start};
+use crate::history::{Event, FETCHES, GROUPS, LOG, Limits, Phase, Reader, Recorder, Start, TAILS};
 use crate::initial_state::{Condition, Conditions, InitialState};
 use crate::nemesis::{Kind, Needs, Nemesis, Plan, Remarks};
 use crate::page;
@@ -31,6 +31,8 @@ const WRITE_WAIT: Duration = Duration::from_secs(60);
 const ACKED_PER_SECOND: u64 = 166;
 /// Minimum required number of commits by Kafka members. They make up to five per second.
 const KAFKA_COMMITS_MIN: u64 = 20;
+/// Minimum required number of fetches of released records under load, if the topics are archived.
+const COLD_READS_MIN: u64 = 5;
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
@@ -127,7 +129,8 @@ pub async fn run(options: &Options) -> Result<Outcome> {
         Patience::Patient => patient_limits(&plan, &state),
     };
     let kafka_commits_min = if options.tls { 0 } else { KAFKA_COMMITS_MIN };
-    let limits = Limits { kafka_commits_min, ..limits };
+    let cold_reads_min = if state.has_archive() { COLD_READS_MIN } else { 0 };
+    let limits = Limits { kafka_commits_min, cold_reads_min, ..limits };
     let start = Start { limits: limits.clone(), ..Start::named(&name(options)) };
     let (recorder, recording) = Recorder::create(&history, start)?;
     let lab = options.lab.clone();
@@ -189,6 +192,7 @@ pub fn workloads_of(condition: Condition) -> Vec<&'static str> {
         | Condition::WrongClocks
         | Condition::SmallDisks
         | Condition::Restarted
+        | Condition::Archive
         | Condition::DefaultSettings => Vec::new(),
     }
 }
@@ -243,12 +247,16 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
             }
             Needs::Clocks => clocks_obstacle.is_none(),
             Needs::Tls => options.tls,
+            Needs::Archive => state.has_archive(),
             Needs::Services => state.has_services(),
             Needs::Remote => state.has_services() && options.lab.is_some(),
         };
         // Corruption is detected within 20 s only if checkpoints are frequent.
         let is_seen = !state.has_default_settings() || kind.family() != "rot";
-        has && kind.fits(options.nodes) && is_seen && (!options.tls || kind.fits_tls())
+        // The cluster that runs on the copies would sweep objects that the restored one needs.
+        let fits_archive = !state.has_archive() || *kind != Kind::RestoredAll;
+        let fits_tls = !options.tls || kind.fits_tls();
+        has && kind.fits(options.nodes) && is_seen && fits_archive && fits_tls
     };
     let (possible, left_out): (Vec<Kind>, Vec<Kind>) = options.kinds.iter().partition(|it| can(it));
     if !left_out.is_empty() {
@@ -261,7 +269,7 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
 /// Returns the reason why this machine cannot provide what a fault needs, if any.
 fn machine_obstacle(needs: Needs, options: &Options) -> Option<String> {
     match needs {
-        Needs::Nothing | Needs::Services | Needs::Tls => None,
+        Needs::Nothing | Needs::Services | Needs::Tls | Needs::Archive => None,
         Needs::Clocks => FaultEquipment::clocks_obstacle(),
         Needs::Flushes => SlowDisk::unavailable_reason(),
         Needs::Lab | Needs::Remote | Needs::Iptables | Needs::Layers if options.lab.is_none() => {
@@ -315,12 +323,18 @@ fn limits(options: &Options, plan: &Plan) -> Limits {
     let full = Limits::default();
     let planned = u64::try_from(plan.steps().len()).unwrap_or(u64::MAX);
     let hits_leaders = plan.steps().iter().any(|step| step.kind.is_for_leaders());
+
+    let hits_only_bucket = planned > 0 && plan.steps().iter().all(|step| step.kind.is_of_bucket());
+    let workloads =
+        if hits_only_bucket { vec![LOG.to_owned(), TAILS.to_owned()] } else { Vec::new() };
+
     Limits {
         acked_min: full.acked_min.min(options.time.as_secs() * ACKED_PER_SECOND),
         // Require only two thirds of the planned faults, because a fault may find no target when
         // its time comes.
         faults_min: full.faults_min.min(planned * 2 / 3),
         leader_faults_min: full.leader_faults_min.min(u64::from(hits_leaders)),
+        workloads,
         ..full
     }
 }
@@ -354,6 +368,12 @@ async fn load(
     let nemesis = Nemesis::new(recorder.clone(), load.leads(), services.as_ref());
     let remarks = nemesis.follow(plan, cluster).await?;
     tokio::time::sleep_until(end).await;
+    if load.has_released_early() {
+        // The records may be lost, so the final reads would time out before there is a verdict.
+        say("a replica has released unarchived records; the run ends without final reads");
+        load.stop().await?;
+        return Ok(remarks);
+    }
     // Extend the load until it has done enough, because a slow machine does less in the same time.
     let latest = end + 5 * options.time;
     while !load.has_reached(limits) && tokio::time::Instant::now() < latest {
@@ -365,6 +385,9 @@ async fn load(
     let acked = load.acked();
     phase(Phase::LoadStopped);
     load.stop().await?;
+    if cluster.has_archive() {
+        Box::pin(workload::release_all(recorder, cluster, &client)).await?;
+    }
     if let Some(transactions) = transactions {
         transactions.finish().await?;
     }

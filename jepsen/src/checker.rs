@@ -6,6 +6,7 @@
 //! history's text.
 
 mod anomaly;
+mod archive;
 mod bystanders;
 mod coverage;
 mod cycles;
@@ -81,6 +82,7 @@ impl Checker {
         let families: Vec<Box<dyn Family>> = vec![
             Box::new(reads::Reads::default()),
             Box::new(retention::Retention::default()),
+            Box::new(archive::Archive::default()),
             Box::new(topics::Topics::default()),
             Box::new(lag::Lag::default()),
             Box::new(progress::Progress::default()),

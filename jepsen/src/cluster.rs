@@ -1,5 +1,6 @@
 //! A cluster of real processes, each in its own network namespace if the machine supports it.
 
+mod bucket;
 mod certificates;
 mod command;
 mod disk;
@@ -21,6 +22,7 @@ use quipu_testkit::{FakeClock, SlowDisk, until};
 
 use crate::initial_state::InitialState;
 use crate::patience::{Patience, SESSION_TIMEOUT};
+pub(crate) use bucket::{Bucket, BucketFailure};
 pub(crate) use certificates::LOAD_USER;
 use certificates::{Certificates, OPERATOR};
 use disk::Disk;
@@ -45,6 +47,13 @@ const SETTINGS: [&str; 6] = [
     "storage.checkpoint-interval=5s",
     "storage.checkpoint-bytes=4MiB",
     "storage.journal-entries-kept=200",
+    "storage.retention-interval=1s",
+];
+/// Node settings with which a short run releases segments, misses the cache and sweeps.
+const ARCHIVE_SETTINGS: [&str; 4] = [
+    "archive.url=s3://chaos/archive",
+    "archive.cache-bytes=1MiB",
+    "archive.check-interval=2s",
     "storage.retention-interval=1s",
 ];
 /// Keeps the rebalancer from moving leaderships in a run that must have no election.
@@ -88,6 +97,8 @@ pub struct Cluster {
     lab: Option<Lab>,
     /// Present if the nodes require TLS and logins.
     certificates: Option<Certificates>,
+    /// Present if the topics are archived.
+    bucket: Option<Bucket>,
     patience: Patience,
 }
 
@@ -118,6 +129,14 @@ impl Cluster {
             lab.iter().try_for_each(Lab::use_cubic)?;
         }
 
+        let mut bucket = None;
+        if state.has_archive() {
+            let host = if lab.is_some() { lab::address(CLIENTS)? } else { Ipv4Addr::LOCALHOST };
+            bucket = Some(Bucket::start(host, &dir.join("bucket.log"))?);
+            settings.retain(|setting| !ARCHIVE_SETTINGS.contains(setting));
+            settings.extend(ARCHIVE_SETTINGS);
+        }
+
         let nodes = places.into_iter().map(|(id, ports)| {
             let (log, home) = (dir.join(format!("node-{id}.log")), dir.join(format!("node-{id}")));
             let disk = match lab {
@@ -142,6 +161,7 @@ impl Cluster {
                 before: lab.as_ref().map(|lab| lab.at(id)).unwrap_or_default(),
                 program: program.clone(),
                 settings: settings.clone(),
+                variables: bucket.iter().flat_map(Bucket::variables).collect(),
                 security: vec!["listeners.insecure=true".to_owned()],
                 has_kafka: true,
                 kafka_session: SESSION_TIMEOUT.with(patience),
@@ -152,7 +172,8 @@ impl Cluster {
                 ended: None,
             })
         });
-        Ok(Self { nodes: nodes.collect::<Result<Vec<Node>>>()?, lab, certificates: None, patience })
+        let nodes = nodes.collect::<Result<Vec<Node>>>()?;
+        Ok(Self { nodes, lab, certificates: None, bucket, patience })
     }
 
     /// Creates certificates in a directory, and makes the nodes require TLS and logins. No node may
@@ -172,6 +193,14 @@ impl Cluster {
 
     pub(crate) fn certificates(&mut self) -> Result<&mut Certificates> {
         self.certificates.as_mut().context("the cluster does not use TLS")
+    }
+
+    pub(crate) fn bucket(&self) -> Result<&Bucket> {
+        self.bucket.as_ref().context("the cluster has no archive")
+    }
+
+    pub(crate) const fn has_archive(&self) -> bool {
+        self.bucket.is_some()
     }
 
     /// Prepares a second process with its own addresses and a copy of a node's current disk,
@@ -200,6 +229,7 @@ impl Cluster {
             before: self.lab.as_ref().map(|lab| lab.at(GUEST)).unwrap_or_default(),
             program: node.program.clone(),
             settings: node.settings.clone(),
+            variables: node.variables.clone(),
             security: node.security.clone(),
             has_kafka: node.has_kafka,
             kafka_session: node.kafka_session,
@@ -327,17 +357,16 @@ impl Cluster {
         let started = || self.nodes.iter().filter(|node| node.runs());
         let servers = self.servers(started(), OPERATOR);
         let ids: Vec<u64> = started().map(Node::id).collect();
+        let is_bucket_failing = self.bucket.as_ref().is_some_and(Bucket::is_failing);
         let ready = until("a healthy cluster", READY_WAIT, || async {
             let client = servers.connect().await?;
             for id in &ids {
                 let seen = client.admin().describe_cluster_at(NodeId::new(*id)).await?;
-                // Ignore problems that the suite causes deliberately: skewed clocks and clients
-                // that do not read.
-                let is_known = |problem: &&Problem| {
-                    matches!(
-                        problem,
-                        Problem::ClockDiffers { .. } | Problem::ClientNotReading { .. }
-                    )
+                // Ignore problems that the suite causes deliberately.
+                let is_known = |problem: &&Problem| match problem {
+                    Problem::ClockDiffers { .. } | Problem::ClientNotReading { .. } => true,
+                    Problem::ArchiveStalled { .. } => is_bucket_failing,
+                    _ => false,
                 };
                 let problem = seen.problems.iter().find(|problem| !is_known(problem));
                 ensure!(problem.is_none(), "node {id}: {}", sentences(&seen.problems).join("; "));

@@ -13,13 +13,13 @@ mod writer;
 pub use call::{Acks, Call, KAFKA_MEMBER, Membership, Stamp, Starts, Value};
 pub use event::{Event, Line};
 pub use observation::{
-    CommittedRead, Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, SagaAction, SagaStep,
-    ServiceSeen, SizeSeen, Stage, Step, StreamStep, TopicSettings, TransactionStep, TrimCause,
-    Trimmed,
+    ArchiveSeen, CommittedRead, Fault, LeaderSeen, Note, Owned, Phase, ReplicaSeen, SagaAction,
+    SagaStep, ServiceSeen, SizeSeen, Stage, Step, StreamStep, TopicSettings, TransactionStep,
+    TrimCause, Trimmed,
 };
 pub use outcome::{Batch, Effect, Failure, Outcome, Polled};
 pub use partition::{InvalidPartition, Partition};
 pub use reader::{LINE_BYTES_MAX, ReadError, Reader};
 pub use recorder::{Recorder, Recording, Session};
-pub use start::{Expectation, FETCHES, GROUPS, LOG, Limits, Start, VERSION};
+pub use start::{Expectation, FETCHES, GROUPS, LOG, Limits, Start, TAILS, VERSION};
 pub use writer::Writer;

@@ -46,10 +46,12 @@ pub enum Condition {
     Sagas,
     /// Clients of the Kafka port copy records in transactions. It is never drawn.
     Transactions,
+    /// All topics are archived, and keep no sealed segment on the disks. It is never drawn.
+    Archive,
 }
 
 /// The conditions, each with its name and its probability in thirds.
-const ALL: [(Condition, &str, u64); 10] = [
+const ALL: [(Condition, &str, u64); 11] = [
     (Condition::Grown, "grown", 1),
     (Condition::WrongClocks, "wrong-clocks", 1),
     (Condition::SmallDisks, "small-disks", 1),
@@ -60,6 +62,7 @@ const ALL: [(Condition, &str, u64); 10] = [
     (Condition::Streams, "streams", 0),
     (Condition::Sagas, "sagas", 0),
     (Condition::Transactions, "transactions", 0),
+    (Condition::Archive, "archive", 0),
 ];
 
 /// Which conditions a run begins with.
@@ -148,6 +151,10 @@ impl InitialState {
 
     pub(crate) fn has_transactions(&self) -> bool {
         self.conditions.contains(&Condition::Transactions)
+    }
+
+    pub(crate) fn has_archive(&self) -> bool {
+        self.conditions.contains(&Condition::Archive)
     }
 
     pub(crate) fn has_default_settings(&self) -> bool {

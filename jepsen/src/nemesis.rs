@@ -5,6 +5,7 @@
 //! to a family. Some family names are reserved for faults that are not implemented yet.
 
 mod asleep;
+mod bucket;
 mod clients;
 mod clock;
 mod clock_at_start;

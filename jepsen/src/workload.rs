@@ -7,6 +7,7 @@
 mod access;
 mod admin;
 mod appender;
+mod archive;
 mod fetcher;
 mod kafka_member;
 mod last_reads;
@@ -16,15 +17,16 @@ mod payload;
 mod place;
 mod raw_client;
 mod refusal;
+mod replayer;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use quipu_client::{Client, NewTopic};
+use quipu_client::{Client, NewTopic, NodeId};
 use quipu_runtime::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -36,11 +38,14 @@ use crate::say::say;
 pub(crate) use access::grant;
 use admin::Admin;
 use appender::Appender;
-use fetcher::Fetcher;
+use archive::ReleaseObserver;
+pub(crate) use archive::archive_topics;
+use fetcher::{Fetcher, Rewind};
 use member::{MemberEnv, Protocol};
 use observer::Observer;
-use place::{EVENTS, TOPICS, Topic, WorkloadPartition};
+use place::{EVENTS, SETTINGS, TOPICS, Topic, WorkloadPartition};
 use raw_client::RawClient;
+use replayer::Replayer;
 
 /// Number of appenders per partition of the topic that the group reads. Other topics have one.
 const APPENDERS: usize = 2;
@@ -48,12 +53,12 @@ const APPENDERS: usize = 2;
 /// group reads gets two shares. Every other appender gets one share, because its topic is less
 /// likely to reveal anomalies.
 const SHARES: u32 = 23;
-/// Small segments, so that a short run seals some.
-const SETTINGS: [(&str, &str); 2] = [("segment-bytes", "1MiB"), ("segment-time", "10s")];
 /// Interval between progress messages.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of sessions that read with plain fetches.
-const FETCHERS: u64 = 2;
+/// The sessions that read with plain fetches.
+const FETCHERS: &[Rewind] = &[Rewind::Short, Rewind::Short];
+/// The same if the topics are archived.
+const ARCHIVE_FETCHERS: &[Rewind] = &[Rewind::Short, Rewind::Anywhere, Rewind::Never];
 /// Number of members in the consumer group. One uses the Kafka port, if that is open.
 const MEMBERS: u64 = 3;
 
@@ -82,6 +87,7 @@ pub(crate) struct Workload {
     leads: watch::Receiver<Leads>,
     acked: Arc<AtomicU64>,
     kafka_commits: Arc<AtomicU64>,
+    has_released_early: Arc<AtomicBool>,
 }
 
 impl Workload {
@@ -101,11 +107,22 @@ impl Workload {
         let (leads_in, leads) = watch::channel(Leads::new());
         let observer = Observer::new(recorder.clone(), client.clone(), leads_in).await?;
         let (tasks, members, acked) = (JoinSet::new(), Vec::new(), Arc::default());
-        let mut load = Self { tasks, members, stop, leads, acked, kafka_commits: Arc::default() };
+        let mut load = Self {
+            tasks,
+            members,
+            stop,
+            leads,
+            acked,
+            kafka_commits: Arc::default(),
+            has_released_early: Arc::default(),
+        };
         load.tasks.spawn(observer.run(stopped.clone()));
         load.tasks.spawn(print_progress(load.acked.clone(), stopped.clone()));
         load.append(recorder, &servers, rate, &stopped).await?;
         load.read(recorder, cluster, &client, seed, &stopped)?;
+        if cluster.has_archive() {
+            load.read_archive(recorder, cluster, seed, &stopped).await?;
+        }
 
         let env = MemberEnv {
             servers,
@@ -160,15 +177,45 @@ impl Workload {
         stopped: &watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = Rng::seeded(seed);
-        for _ in 0..FETCHERS {
+        let fetchers = if cluster.has_archive() { ARCHIVE_FETCHERS } else { FETCHERS };
+        for &rewind in fetchers {
             let (session, raw) = (recorder.session(None), RawClient::new(cluster)?);
             let rng = Rng::seeded(rng.next_u64());
-            self.tasks.spawn(Fetcher { session, rng, raw }.run(stopped.clone()));
+            self.tasks.spawn(Fetcher { session, rng, raw, rewind }.run(stopped.clone()));
         }
         let (session, raw) = (recorder.session(None), RawClient::new(cluster)?);
         let admin = Admin { session, rng, raw, client: client.clone(), starts: BTreeMap::new() };
         self.tasks.spawn(admin.run(stopped.clone()));
         Ok(())
+    }
+
+    async fn read_archive(
+        &mut self,
+        recorder: &Recorder,
+        cluster: &Cluster,
+        seed: u64,
+        stopped: &watch::Receiver<bool>,
+    ) -> Result<()> {
+        let client = cluster.operator().connect().await?;
+        for node in cluster.ids() {
+            let observer = ReleaseObserver {
+                session: recorder.session(Some(node)),
+                client: client.clone(),
+                node: NodeId::new(node),
+                has_released_early: self.has_released_early.clone(),
+            };
+            self.tasks.spawn(observer.run(stopped.clone()));
+        }
+
+        let session = recorder.session(None);
+        let replayer = Replayer { session, client, rng: Rng::seeded(seed), ends: BTreeMap::new() };
+        self.tasks.spawn(replayer.run(stopped.clone()));
+        Ok(())
+    }
+
+    /// Whether the history has a replica that released unarchived records.
+    pub(crate) fn has_released_early(&self) -> bool {
+        self.has_released_early.load(Ordering::Relaxed)
     }
 
     /// Watches how many partitions each node leads.
@@ -222,8 +269,19 @@ fn pace(topic: Topic, rate: u32) -> Duration {
     Duration::from_secs(1) * SHARES / (rate * shares)
 }
 
+/// Compares the replicas while they still have segments, and then waits until they have released
+/// them, so that the final reads of all workloads use the archive.
+pub(crate) async fn release_all(
+    recorder: &Recorder,
+    cluster: &Cluster,
+    client: &Client,
+) -> Result<()> {
+    last_reads::compare(recorder, client, 0).await?;
+    archive::release_and_verify(client, &cluster.ids()).await
+}
+
 /// Reads everything once more and compares the replicas.
 pub(crate) async fn finish(recorder: &Recorder, cluster: &Cluster, client: &Client) -> Result<()> {
     last_reads::read_all(recorder, &mut RawClient::new(cluster)?).await?;
-    last_reads::compare(recorder, client).await
+    last_reads::compare(recorder, client, 1).await
 }

@@ -88,6 +88,12 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::LongTests],
     },
     Part {
+        name: "archive-3",
+        about: "chaos runs with archived topics and faults of the bucket",
+        inputs: &["jepsen"],
+        steps: &[Step::LongTests],
+    },
+    Part {
         name: "timed",
         about: "tests of response times, one at a time",
         inputs: &["tests", "jepsen"],
@@ -234,6 +240,7 @@ fn part_of_test(suite: &str, test: &str) -> &'static str {
         _ if test.split("::").any(|module| module == "timed") => "timed",
         CHAOS | PROCESSES if test.starts_with("slow::") => "slow",
         CHAOS if test.starts_with("families::clients_that_do_not_read") => "timed",
+        CHAOS if test.starts_with("archive::") => "archive-3",
         CHAOS if starts_with_any(&chaos_1) => "chaos-1",
         CHAOS => "chaos-2",
         PROCESSES if starts_with_any(&["cluster::", "groups::", "storage::"]) => "processes-1",
@@ -254,7 +261,7 @@ fn part_of_plant(plant: &Plant) -> Option<&'static str> {
         // The simulator's own test repeats only one seed without the defect, and not all of them.
         Finder::Test("seeds", test) if test.starts_with("l2::") => None,
         Finder::Test("processes", _) => Some("planted-2"),
-        Finder::Chaos(_) | Finder::Reads => Some("planted-3"),
+        Finder::Chaos(_) | Finder::Reads | Finder::Archive => Some("planted-3"),
         // The search for one of these can take all the time of a part.
         Finder::Transactions => match plant.name {
             "plant.transaction.connection-unchecked" => Some("planted-6"),
@@ -353,6 +360,7 @@ mod tests {
             (CHAOS, "families::clients_that_do_not_read", "timed"),
             (CHAOS, "families::clocks_are_wrong", "chaos-1"),
             (CHAOS, "a_new_run", "chaos-2"),
+            (CHAOS, "archive::a", "archive-3"),
             (CHAOS, "slow::a", "slow"),
             (PROCESSES, "slow::a", "slow"),
             (PROCESSES, "cluster::a", "processes-1"),

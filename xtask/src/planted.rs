@@ -130,6 +130,16 @@ fn checks(finder: Finder, suites: &[Suite]) -> Vec<Check> {
         Finder::Chaos(faults) => {
             chaos_runs(RUNS_MAX, &["--begin=usual", "--time=40", "--faults", faults])
         }
+        Finder::Archive => {
+            let args = vec![
+                "--begin=archive",
+                "--loopback",
+                "--time=50",
+                "--rate=250",
+                "--faults=bucket-down",
+            ];
+            vec![Check::Chaos { args, seed: 1, allows_exits: true }]
+        }
         Finder::Transactions => {
             let faults = "--faults=kill,isolate-leader,move-partition";
             let args = ["--begin=transactions", "--time=120", "--rate=250", faults];

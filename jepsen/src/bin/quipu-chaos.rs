@@ -47,7 +47,7 @@ struct Invocation {
     faults: Faults,
     /// Initial state of the cluster: drawn (chosen by the seed), usual, or a comma-separated list
     /// of grown, wrong-clocks, small-disks, restarted, default-settings, services, queues, streams,
-    /// sagas and transactions.
+    /// sagas, transactions and archive.
     #[arg(long, value_name = "STATE", default_value = "drawn", value_parser = conditions)]
     begin: Conditions,
     /// Number of nodes.

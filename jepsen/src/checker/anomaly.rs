@@ -74,7 +74,7 @@ anomalies! {
     NoProgress = "B10", "progress", "Too few appends were acknowledged although a majority was healthy.";
     TwoClusters = "B11", "two-clusters", "Nodes with the same bootstrap list belonged to different clusters.";
     TermsWithoutElections = "B12", "terms-without-elections", "A term increased faster than elections can increase it.";
-    Stalled = "B13", "stalled", "A workload completed nothing for half of the time in which the cluster was slow.";
+    Stalled = "B13", "stalled", "A workload completed nothing for half of the time in which the cluster was slow or the bucket failed.";
     LeaderAckLost = "K1", "leader-ack-lost", "A record acknowledged by its leader was lost although the leader did not change.";
     ReadWindow = "L2", "read-window", "A fetch did not start at the requested offset, or read past the high watermark.";
     EndMisplaced = "L3", "end-misplaced", "The end of the log was below what was acknowledged, or above what was sent.";
@@ -127,8 +127,10 @@ anomalies! {
     CommitLost = "T2", "commit-lost", "A transaction that was acknowledged or read is not in the final logs.";
     FencedCommit = "T3", "fenced-commit", "A producer committed after another instance had taken its transactional id.";
     Hanging = "T4", "hanging", "Long after healing, a transaction still blocked committed readers or a position.";
-    SlowedDown = "U1", "slowed-down", "While some clients misbehaved, another client had less than half its normal throughput.";
-    HeldUp = "U2", "held-up", "While some clients misbehaved, a short call of another client took too long.";
+    SlowedDown = "U1", "slowed-down", "While some clients misbehaved or the bucket failed, another client had less than half its normal throughput.";
+    HeldUp = "U2", "held-up", "While some clients misbehaved or the bucket failed, a short call of another client took too long.";
+    ReleasedEarly = "V1", "released-early", "A replica deleted retained records that were not archived.";
+    LocalReadRefused = "V2", "local-read-refused", "A fetch of a record on the node's disk failed because the bucket was unavailable.";
     Unhandled = "W1", "unhandled", "An acknowledged event was neither handled by a service nor kept as a dead letter.";
     LateWork = "W2", "late-work", "A service handled an event too late although no fault affected a node.";
     SilentWait = "W3", "silent-wait", "A service stalled without logging the reason.";

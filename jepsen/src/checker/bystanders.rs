@@ -1,5 +1,6 @@
 //! Checks that misbehaving clients do not harm well-behaved clients. The well-behaved clients must
-//! keep at least half their throughput, and their short calls must stay short.
+//! keep at least half their throughput, and their short calls must stay short. The same applies
+//! while the bucket fails.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +57,10 @@ impl Family for Bystanders {
             if took > limit && meanwhile() {
                 let lines = [invoked.line, done.line];
                 out.report(Anomaly::HeldUp, &"the run", &[], &lines, || {
-                    format!("a short call took {} ms while clients misbehaved", took / 1_000_000)
+                    format!(
+                        "a short call took {} ms while the nodes were healthy",
+                        took / 1_000_000
+                    )
                 });
             }
         }
@@ -77,7 +81,7 @@ impl Family for Bystanders {
                     out.report(Anomaly::SlowedDown, &"the run", &[], &[], || {
                         format!(
                             "process {process} had {count} appends acknowledged in {seconds} s \
-                             while clients misbehaved, and {before} in {} seconds without faults",
+                             of a fault that hit no node, and {before} in {} seconds without faults",
                             calm.len()
                         )
                     });

@@ -63,6 +63,10 @@ pub(crate) fn gaps(run: &Run, counts: &Counts) -> Vec<String> {
         let (acked, asked) = (run.kafka_commits, limits.kafka_commits_min);
         gaps.push(format!("Kafka members made {acked} commits, but at least {asked} are required"));
     }
+    if run.cold_reads < limits.cold_reads_min {
+        let (reads, asked) = (run.cold_reads, limits.cold_reads_min);
+        gaps.push(format!("{reads} fetches read the archive, but at least {asked} are required"));
+    }
     if counts.faults < limits.faults_min {
         let (faults, asked) = (counts.faults, limits.faults_min);
         gaps.push(format!("{faults} faults took effect, but at least {asked} are required"));

@@ -1,7 +1,7 @@
 //! Checks that the log start never decreases, that it advances only as the retention rules allow,
 //! and that records below it stay deleted.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::Anomaly;
 use super::family::{Completed, Completion, Family, Moment, Seen};
@@ -31,6 +31,7 @@ pub(crate) struct Retention {
     above: HashMap<(Partition, Option<u64>), Moment>,
     // The highest log start requested by a delete-records call.
     requested: HashMap<Partition, u64>,
+    archived: BTreeSet<Partition>,
 }
 
 impl Family for Retention {
@@ -77,10 +78,32 @@ impl Family for Retention {
                 run.logs.get_mut(&trimmed.partition).raise_log_start(trimmed.log_start);
             }
             Event::Size(size) => self.measure(size, seen, out),
+            Event::Archive(state) => {
+                self.archived.insert(state.partition.clone());
+            }
             Event::Replica(state) => {
                 self.show(&state.partition, seen.node, seen.now, state.log_start);
             }
             _ => {}
+        }
+    }
+
+    /// Checks that releases have not moved a log start, which would excuse readers that skip.
+    fn finish(&mut self, run: &mut Run, out: &mut Findings) {
+        // With a wrong clock, the default retention time may have passed.
+        if run.course.faults.iter().any(|(_, fault)| fault.name.contains("clock")) {
+            return;
+        }
+
+        for partition in &self.archived {
+            let log_start = run.logs.get(partition).map_or(0, |log| log.log_start);
+            let requested = self.requested.get(partition).copied().unwrap_or_default();
+            let has_retention = self.settings.contains_key(partition.topic());
+            if log_start > requested && !has_retention {
+                out.report(Anomaly::DeletedTooEarly, partition, &[log_start], &[], || {
+                    format!("the log start rose to {log_start} without retention or a request")
+                });
+            }
         }
     }
 }

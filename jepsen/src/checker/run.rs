@@ -21,6 +21,8 @@ pub(crate) struct Run {
     pub transactions: u64,
     /// The number of acknowledged commits by group members on the Kafka port.
     pub kafka_commits: u64,
+    /// The number of fetches that returned released records before the final reads.
+    pub cold_reads: u64,
     pub paces: Vec<Pace>,
 }
 

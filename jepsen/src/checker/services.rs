@@ -8,7 +8,7 @@ use super::Anomaly;
 use super::family::{Family, Moment, Seen};
 use super::finding::Findings;
 use super::run::{Run, RunTimeline};
-use crate::history::{Event, Note, Partition, Phase, ServiceSeen};
+use crate::history::{Event, Fault, Note, Partition, Phase, ServiceSeen};
 
 /// How long a client may take after a pause to learn what happened during the pause, in
 /// nanoseconds.
@@ -126,7 +126,8 @@ impl Service {
         let position = self.positions.get(partition).filter(|(position, _)| offset < position);
         // A client that resumes after a pause processes its buffered events until it learns that
         // other members have processed them.
-        let is_waking = || course.is_hit((now.at, now.at), RESUME_GRACE, |it| it.nodes.is_empty());
+        let is_of_clients = |fault: &Fault| fault.nodes.is_empty() && !fault.is_of_bucket();
+        let is_waking = || course.is_hit((now.at, now.at), RESUME_GRACE, is_of_clients);
         if let Some((position, since)) = position
             && !is_waking()
         {
@@ -204,6 +205,10 @@ impl Service {
     ) {
         let (waited, span) = (to.at.saturating_sub(from.at), (from.at, to.at));
         if waited <= self.wait_max || !course.is_calm(span) {
+            return;
+        }
+        // The next event of the service may be in the archive.
+        if course.is_hit(span, 0, Fault::is_of_bucket) {
             return;
         }
         let stands_still = course.is_hit(span, 0, |fault| fault.nodes.is_empty());

@@ -7,8 +7,8 @@ use super::family::{Completed, Family, Seen};
 use super::finding::Findings;
 use super::run::{Pace, Run};
 use crate::history::{
-    Acks, Call, Event, FETCHES, GROUPS, LOG, Note, Outcome, SagaStep, ServiceSeen, Stage, Step,
-    StreamStep, TransactionStep,
+    Acks, Call, Event, FETCHES, GROUPS, LOG, Note, Outcome, Polled, SagaStep, ServiceSeen, Stage,
+    Step, StreamStep, TAILS, TransactionStep,
 };
 
 /// For each workload, the times at which it completed an operation.
@@ -45,6 +45,9 @@ impl Family for Stalls {
             (Call::Poll { by: None, .. }, Some(Outcome::Polled { partitions }))
                 if partitions.iter().any(|it| !it.batches.is_empty()) =>
             {
+                if partitions.iter().any(has_newest_record) {
+                    self.count(TAILS, op.done.at, run);
+                }
                 FETCHES
             }
             _ => return,
@@ -81,6 +84,11 @@ impl Family for Stalls {
             }
         }
     }
+}
+
+fn has_newest_record(polled: &Polled) -> bool {
+    let Some(last) = polled.batches.last() else { return false };
+    polled.high_watermark == Some(last.offset.saturating_add(last.values.len() as u64))
 }
 
 /// Whether a service has finished a piece of its work. Attempts, conflicts and aborts do not count.

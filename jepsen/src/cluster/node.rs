@@ -37,6 +37,8 @@ pub(crate) struct Node {
     pub(super) before: Vec<String>,
     pub(super) program: PathBuf,
     pub(super) settings: Vec<&'static str>,
+    /// The environment variables that configure the archive's bucket.
+    pub(super) variables: Vec<(&'static str, String)>,
     /// The settings for TLS, or the setting that allows the node to run without it.
     pub(super) security: Vec<String>,
     /// Whether the Kafka port is open, which halves the connections of the client port.
@@ -130,6 +132,9 @@ impl Node {
         process.add_prefix(&self.before);
         if let Some(limit) = self.files_max {
             process.limit_files(limit.try_into()?);
+        }
+        for (name, value) in &self.variables {
+            process.set_variable(name, value);
         }
         let of_clock = self.clock.iter().flat_map(FakeClock::variables);
         let of_flushes = self.flushes.iter().flat_map(SlowDisk::variables);

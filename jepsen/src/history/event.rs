@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Call, Failure, Fault, LeaderSeen, Outcome, Owned, Phase, ReplicaSeen, ServiceSeen, SizeSeen,
-    Start, TopicSettings, Trimmed,
+    ArchiveSeen, Call, Failure, Fault, LeaderSeen, Outcome, Owned, Phase, ReplicaSeen, ServiceSeen,
+    SizeSeen, Start, TopicSettings, Trimmed,
 };
 
 /// One line of a history.
@@ -75,6 +75,8 @@ pub enum Event {
     Trimmed(Trimmed),
     /// The size of a log was measured.
     Size(SizeSeen),
+    /// The archive end and the local start of a replica were seen.
+    Archive(ArchiveSeen),
     /// A service performed an action or logged a message.
     Service(ServiceSeen),
     /// A member was assigned partitions.

@@ -53,6 +53,14 @@ pub struct Fault {
     pub no_majority: bool,
 }
 
+impl Fault {
+    /// Whether the fault affects the archive's bucket.
+    #[must_use]
+    pub fn is_of_bucket(&self) -> bool {
+        self.name.starts_with("bucket")
+    }
+}
+
 /// A node was seen as leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -148,6 +156,27 @@ pub struct Trimmed {
     /// Base offset of the active segment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_segment: Option<u64>,
+}
+
+/// Where a replica of an archived partition finds its records.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ArchiveSeen {
+    pub partition: Partition,
+    /// The first retained offset.
+    pub log_start: u64,
+    /// The node's disk has the records from this offset on.
+    pub local_start: u64,
+    /// The archive has the records below this offset.
+    pub archive_end: u64,
+}
+
+impl ArchiveSeen {
+    /// Whether a retained record is neither on the disk nor in the archive.
+    #[must_use]
+    pub fn is_released_early(&self) -> bool {
+        self.local_start > self.archive_end.max(self.log_start)
+    }
 }
 
 /// The size of a partition on disk.

@@ -9,6 +9,8 @@ pub const VERSION: u32 = 1;
 pub const LOG: &str = "log";
 /// The workload of bare fetches.
 pub const FETCHES: &str = "fetches";
+/// The workload of bare fetches that return the newest record.
+pub const TAILS: &str = "tails";
 /// The workload of group members that acknowledge records.
 pub const GROUPS: &str = "groups";
 
@@ -57,6 +59,8 @@ pub struct Limits {
     pub transactions_min: u64,
     /// Minimum number of acknowledged commits by group members on the Kafka port.
     pub kafka_commits_min: u64,
+    /// Minimum number of fetches that returned released records before the final reads.
+    pub cold_reads_min: u64,
     /// Minimum number of faults that took effect.
     pub faults_min: u64,
     /// Minimum number of faults that took effect on a leader.
@@ -79,7 +83,7 @@ pub struct Limits {
     /// How long a short call may take while other clients misbehave.
     pub short_call_ms: u64,
     /// The workloads that must make progress during every fault: [`LOG`], [`FETCHES`], [`GROUPS`],
-    /// or the name of a service.
+    /// [`TAILS`], or the name of a service.
     pub workloads: Vec<String>,
 }
 
@@ -89,6 +93,7 @@ impl Default for Limits {
             acked_min: 100_000,
             transactions_min: 0,
             kafka_commits_min: 0,
+            cold_reads_min: 0,
             faults_min: 10,
             leader_faults_min: 1,
             indeterminate_percent_max: 50,

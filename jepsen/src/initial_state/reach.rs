@@ -56,7 +56,13 @@ impl InitialState {
         if self.has_queues() {
             queues::create(&client, cluster.patience()).await?;
         }
-        if self.has_services() { services::create_topic(&client).await } else { Ok(()) }
+        if self.has_services() {
+            services::create_topic(&client).await?;
+        }
+        if self.has_archive() {
+            workload::archive_topics(&client).await?;
+        }
+        Ok(())
     }
 
     /// Starts one node and creates the topics on it, then lets the other nodes join one by one.

@@ -25,6 +25,8 @@ pub enum Needs {
     Tls,
     /// Flushes that can be delayed without blocking other file operations.
     Flushes,
+    /// Archived topics.
+    Archive,
 }
 
 /// A kind of fault.
@@ -157,10 +159,18 @@ pub enum Kind {
     NarrowLinks,
     /// Every flush on every node takes 3 s.
     SlowFlushes,
+    /// The archive's bucket rejects all requests.
+    BucketDown,
+    /// The bucket does not respond.
+    BucketHung,
+    /// A request to the bucket takes up to 3 s.
+    BucketSlow,
+    /// The bucket reports errors for writes and deletions that take effect.
+    BucketFalseErrors,
 }
 
 /// All faults, each with its name, family and requirements.
-const ALL: [(Kind, &str, &str, Needs); 61] = [
+const ALL: [(Kind, &str, &str, Needs); 65] = [
     (Kind::KillOne, "kill-one", "kill", Needs::Nothing),
     (Kind::KillLeader, "kill-leader", "kill", Needs::Nothing),
     (Kind::KillAll, "kill-all", "kill", Needs::Nothing),
@@ -222,6 +232,10 @@ const ALL: [(Kind, &str, &str, Needs); 61] = [
     (Kind::LongLinks, "long-links", "slowness", Needs::Iptables),
     (Kind::NarrowLinks, "narrow-links", "slowness", Needs::Iptables),
     (Kind::SlowFlushes, "slow-flushes", "slowness", Needs::Flushes),
+    (Kind::BucketDown, "bucket-down", "bucket", Needs::Archive),
+    (Kind::BucketHung, "bucket-hung", "bucket", Needs::Archive),
+    (Kind::BucketSlow, "bucket-slow", "bucket", Needs::Archive),
+    (Kind::BucketFalseErrors, "bucket-false-errors", "bucket", Needs::Archive),
 ];
 
 /// The error for a name that is neither a fault nor a family.
@@ -304,6 +318,12 @@ impl Kind {
     #[must_use]
     pub fn is_slowness(self) -> bool {
         self.family() == "slowness"
+    }
+
+    /// Whether the fault affects the archive's bucket. Such faults have a schedule of their own.
+    #[must_use]
+    pub fn is_of_bucket(self) -> bool {
+        self.needs() == Needs::Archive
     }
 
     /// Whether the fault targets a leader.

@@ -15,6 +15,12 @@ const CALM_LAST_MS: u64 = 4_000;
 const SETTLING: Duration = Duration::from_secs(15);
 /// The pause after each of the faults that run in turn.
 const TURN_PAUSE: Duration = Duration::from_secs(5);
+/// The time before the first fault of the bucket, in which the first segments are released.
+const BUCKET_CALM_FIRST: Duration = Duration::from_secs(20);
+/// A fault of the bucket outlasts both a segment and the deadline of a read from the bucket.
+const BUCKET_FAULT: Duration = Duration::from_secs(20);
+/// The pause after a fault of the bucket, in which uploads and releases catch up.
+const BUCKET_PAUSE: Duration = Duration::from_secs(12);
 
 /// A scheduled fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +43,11 @@ pub struct Plan {
 
 impl Plan {
     /// Generates a plan. A quarter of the pauses between faults are long, and one fault in four
-    /// starts while the previous one is still active.
+    /// starts while the previous one is still active. Faults of the bucket overlap with all others.
     #[must_use]
     pub fn draw(seed: u64, time: Duration, kinds: &[Kind]) -> Self {
+        let (of_bucket, kinds): (Vec<Kind>, Vec<Kind>) =
+            kinds.iter().partition(|kind| kind.is_of_bucket());
         let mut rng = Rng::seeded(seed);
         let mut steps: Vec<Step> = Vec::new();
         let end = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).saturating_sub(CALM_LAST_MS);
@@ -47,7 +55,7 @@ impl Plan {
         let (mut bag, mut busy): (Vec<Kind>, u64) = (Vec::new(), 0);
         while at < end && !kinds.is_empty() {
             if bag.is_empty() {
-                bag = kinds.to_vec();
+                bag.clone_from(&kinds);
             }
             let kind = bag.swap_remove(index(&mut rng, bag.len()));
             let until = (at + lasts_ms(kind, &mut rng)).min(end + CALM_LAST_MS / 2);
@@ -60,6 +68,9 @@ impl Plan {
         }
         let alone: Vec<Step> = steps.clone();
         steps.retain(|step| fits(step, &alone));
+
+        steps.extend(bucket_steps(&mut rng, time, &of_bucket));
+        steps.sort_by_key(|step| step.at);
         Self { steps }
     }
 
@@ -98,6 +109,22 @@ impl Plan {
     pub fn steps(&self) -> &[Step] {
         &self.steps
     }
+}
+
+/// Schedules the faults of the bucket in turn, starting with a random one.
+fn bucket_steps(rng: &mut Rng, time: Duration, kinds: &[Kind]) -> Vec<Step> {
+    let first = index(rng, kinds.len());
+    let mut steps = Vec::new();
+    let mut at = BUCKET_CALM_FIRST;
+    for &kind in kinds.iter().cycle().skip(first) {
+        let until = at + BUCKET_FAULT;
+        if until >= time {
+            break;
+        }
+        steps.push(Step { kind, at, until, seed: rng.next_u64() });
+        at = until + BUCKET_PAUSE;
+    }
+    steps
 }
 
 /// Whether a step may run. A cluster-wide fault must not overlap with any other, and two faults of
@@ -154,7 +181,7 @@ mod tests {
     const TIME: Duration = Duration::from_secs(300);
 
     fn all() -> Vec<Kind> {
-        Kind::all().filter(|kind| !kind.is_slowness()).collect()
+        Kind::all().filter(|kind| !kind.is_slowness() && !kind.is_of_bucket()).collect()
     }
 
     #[test]
@@ -204,6 +231,19 @@ mod tests {
         let plan = Plan::in_turn(1, Duration::from_secs(420), &Kind::parse("slowness").unwrap());
         let spans = plan.steps().iter().map(|step| (step.at.as_secs(), step.until.as_secs()));
         assert_eq!(Vec::from_iter(spans), [(15, 80), (85, 150), (155, 415)]);
+    }
+
+    #[test]
+    fn three_minutes_have_every_fault_of_the_bucket_in_addition_to_the_others() {
+        let draw = |list: &str| Plan::draw(1, ms(180_000), &Kind::parse(list).unwrap()).steps;
+        let mut steps = draw("bucket,kill");
+        assert!(steps.is_sorted_by_key(|step| step.at));
+
+        for kind in Kind::parse("bucket").unwrap() {
+            assert!(steps.iter().any(|step| step.kind == kind), "{kind} is never scheduled");
+        }
+        steps.retain(|step| !step.kind.is_of_bucket());
+        assert_eq!(steps, draw("kill"));
     }
 
     #[test]

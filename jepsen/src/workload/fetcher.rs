@@ -21,12 +21,24 @@ const REWIND_ONE_IN: u64 = 96;
 /// Number of records to rewind.
 const REWIND_RECORDS: u64 = 300;
 
+/// How far a fetcher occasionally moves back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rewind {
+    /// By [`REWIND_RECORDS`].
+    Short,
+    /// To a random earlier offset.
+    Anywhere,
+    /// It stays at the end of the log, and skips the records that it cannot read immediately.
+    Never,
+}
+
 /// Reads all partitions.
 #[derive(Debug)]
 pub(super) struct Fetcher {
     pub(super) session: Session,
     pub(super) rng: Rng,
     pub(super) raw: RawClient,
+    pub(super) rewind: Rewind,
 }
 
 impl Fetcher {
@@ -44,7 +56,11 @@ impl Fetcher {
             }
             let position = positions.entry(place.clone()).or_default();
             if self.rng.below(REWIND_ONE_IN) == 0 {
-                *position = position.saturating_sub(REWIND_RECORDS);
+                *position = match self.rewind {
+                    Rewind::Short => position.saturating_sub(REWIND_RECORDS),
+                    Rewind::Anywhere => self.rng.below(*position + 1),
+                    Rewind::Never => *position,
+                };
             }
             self.fetch(place, position).await;
         }
@@ -56,10 +72,18 @@ impl Fetcher {
         let random = self.rng.next_u64();
         let Some(node) = known.or_else(|| self.raw.node(random)) else { return };
         match fetch(&self.session, &self.raw, node, place, *position, WAIT_MS).await {
+            Ok(Polled { high_watermark: Some(end), .. }) if self.rewind == Rewind::Never => {
+                *position = end
+            }
             Ok(polled) => *position = next_of(&polled, *position),
             Err(error) => {
                 if let Some(start) = error.log_start.filter(|start| *position < *start) {
                     *position = start;
+                }
+                if self.rewind == Rewind::Never
+                    && let Ok((_, end)) = self.raw.offsets(node, place).await
+                {
+                    *position = end;
                 }
                 // Ignore a failed metadata refresh. The next round tries again.
                 let _refreshed = self.raw.refresh_leaders().await;

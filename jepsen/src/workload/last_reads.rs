@@ -63,6 +63,9 @@ async fn step(
         let mut raw = raw.lock().await;
         let node = raw.leader(place).context("no leader")?;
         match fetch(session, &raw, node, place, from, AT_ONCE_MS).await {
+            Ok(polled) if polled.batches.is_empty() && polled.high_watermark > Some(from) => {
+                Err(anyhow!("offset {from} of {} is still being loaded", polled.partition))
+            }
             Ok(polled) => Ok((next_of(&polled, from), polled.high_watermark)),
             // Retention may delete records between two fetches.
             Err(Failure { log_start: Some(start), .. }) if start > from => Ok((start, None)),
@@ -75,8 +78,9 @@ async fn step(
     .await
 }
 
-/// Compares the replicas of every partition once all have the same bounds.
-pub(super) async fn compare(recorder: &Recorder, client: &Client) -> Result<()> {
+/// Compares the replicas of every partition once all have the same bounds. Their checksums include
+/// released records, so their local starts may differ.
+pub(super) async fn compare(recorder: &Recorder, client: &Client, round: u64) -> Result<()> {
     let admin = client.admin();
     for place in WorkloadPartition::all() {
         let alike = until("replicas of the same length", ALIKE_WAIT, || async {
@@ -100,7 +104,7 @@ pub(super) async fn compare(recorder: &Recorder, client: &Client) -> Result<()> 
                 applied: 0,
                 log_start: replica.log_start,
                 end: replica.high_watermark,
-                round: Some(1),
+                round: Some(round),
                 digest: Some(u64::from(replica.crc32c)),
                 producers: None,
                 groups: None,

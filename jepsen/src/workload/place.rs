@@ -22,6 +22,8 @@ pub(super) const STAMPED: Topic = Topic {
 /// All topics of the workload.
 pub(super) const TOPICS: [Topic; 5] = [EVENTS, FLEETING, TRIMMED, AGING, STAMPED];
 
+/// Small segments, so that a short run seals some.
+pub(super) const SETTINGS: [(&str, &str); 2] = [("segment-bytes", "1MiB"), ("segment-time", "10s")];
 /// The minimum allowed retention time.
 const RETENTION: (&str, &str) = ("retention-time", "1m");
 const RETENTION_MS: u64 = 60_000;

@@ -1,6 +1,7 @@
 //! Runs of the chaos suite that test the product. They need the `quipu` binary, which `cargo xtask
 //! test` builds.
 
+mod archive;
 mod clean;
 mod families;
 mod slow;

@@ -22,6 +22,8 @@ pub enum Finder {
     Reads,
     /// The chaos suite, with its workload of transactions.
     Transactions,
+    /// The chaos suite, with archived topics and an outage of the bucket.
+    Archive,
     /// Tests, given by their target (`lib` for unit tests) and a substring of their names.
     Test(&'static str, &'static str),
 }
@@ -68,7 +70,7 @@ pub const PLANTS: &[Plant] = &[
     Plant {
         name: "plant.archive.release-early",
         does: "a replica deletes segments that are not archived yet",
-        finder: Finder::Test("lib", "a_release_changes_neither_the_checksum_nor_the_size"),
+        finder: Finder::Archive,
         nodes: Nodes::Every,
     },
     Plant {

@@ -10,7 +10,7 @@ use super::super::{
     slow_disk, swapped, unread, wiped,
 };
 use super::Kind;
-use crate::cluster::{Operation, Treatment};
+use crate::cluster::{BucketFailure, Operation, Treatment};
 
 impl Kind {
     /// Creates the fault without injecting it.
@@ -77,6 +77,10 @@ impl Kind {
             Self::LongLinks => Box::new(Slowness::new(self.name(), Cause::Distance)),
             Self::NarrowLinks => Box::new(Slowness::new(self.name(), Cause::Bandwidth)),
             Self::SlowFlushes => Box::new(Slowness::new(self.name(), Cause::Flushes)),
+            Self::BucketDown => Box::new(BucketFailure::Down),
+            Self::BucketHung => Box::new(BucketFailure::Hung),
+            Self::BucketSlow => Box::new(BucketFailure::Slow),
+            Self::BucketFalseErrors => Box::new(BucketFailure::FalseErrors),
         }
     }
 }
