@@ -64,6 +64,11 @@ impl Receiver {
 
         let full_copies = lease.with(|staged| staged.full_copies().clone()).map_err(superseded)?;
         local_rows.retain(|row| !full_copies.contains(&row.partition));
+        if lease.lacks_space() {
+            // The sender may keep more archived data than this disk can hold. It sends none of it
+            // for a partition that this replica does not mention.
+            local_rows.retain(|local| !ends_in_archive(local, &manifest));
+        }
         let local = Have::open(&Have::encode(&local_rows)).expect("the rows were just encoded");
 
         let is_kept = |partition, staged: &StagedPartition| {
@@ -189,6 +194,7 @@ impl SnapshotReceiver for Receiver {
         // Dropping the stage deletes it. If this transfer was superseded, a newer one owns the
         // stage.
         drop(self.lease.take_staged());
+        self.lease.set_lacks_space(true);
     }
 
     fn write(&mut self, chunk: Bytes) -> Result<(), StateMachineError> {
@@ -220,12 +226,17 @@ impl SnapshotReceiver for Receiver {
 
         let staged = self.lease.take_staged();
         self.finished = Some(staged.map_err(|error| failed("finish", "snapshot", error))?);
+        self.lease.set_lacks_space(false);
         Ok(())
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any + Send> {
         self
     }
+}
+
+fn ends_in_archive(local: &HaveRow, manifest: &Manifest) -> bool {
+    manifest.row(local.partition).is_some_and(|row| local.high_watermark < row.archive_end)
 }
 
 /// Whether the staged batches of a partition are a prefix of the data that this replica is missing.

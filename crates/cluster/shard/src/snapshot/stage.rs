@@ -172,6 +172,8 @@ struct SlotState {
     newest_transfer: u64,
     /// Whether the newest transfer is still running.
     is_used: bool,
+    /// Whether a transfer did not fit on the disk, and none has completed since.
+    lacks_space: bool,
 }
 
 /// A transfer's lease on the stage, valid until a newer transfer starts.
@@ -216,6 +218,14 @@ impl StagingSlot {
 }
 
 impl SlotLease {
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.staging_slot.lock().lacks_space
+    }
+
+    pub(crate) fn set_lacks_space(&self, lacks_space: bool) {
+        self.staging_slot.lock().lacks_space = lacks_space;
+    }
+
     /// Runs `action` on the stage, unless this transfer was superseded.
     pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Staged) -> T) -> Result<T, Superseded> {
         let mut state = self.staging_slot.lock();

@@ -124,6 +124,20 @@ fn a_follower_skips_the_archive_unless_the_leader_can_continue_its_log() {
 }
 
 #[test]
+fn a_follower_skips_the_archive_after_a_snapshot_did_not_fit_on_its_disk() {
+    let mut leader = filled();
+    extend(&mut leader, 20);
+    archive(&mut leader, 32);
+
+    let mut follower = filled();
+    let manifest = leader.machine().snapshot().unwrap().manifest();
+    follower.machine().receiver(manifest).unwrap().discard();
+
+    send(&mut leader, &mut follower);
+    assert_starts_at(&mut follower, 32);
+}
+
+#[test]
 fn a_move_copies_only_the_tail_and_ends_with_the_last_section() {
     let mut source = filled();
     archive(&mut source, 12);
