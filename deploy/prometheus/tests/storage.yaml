@@ -90,9 +90,15 @@ tests:
               description: 'At the rate of the last hour, the disk of node quipu-1 will have no free space in four hours.'
               runbook_url: https://quipu.example/docs/runbooks/DiskFillsSoon.md
 
-  - name: 'DiskFillsSoon: nothing grows; an hour of load on an empty disk'
+  - name: 'DiskFillsSoon: nothing grows; an hour of load on an empty disk; the growth is archived'
     interval: 1m
     input_series:
+      - series: 'quipu_disk_free_bytes{cluster="a",job="quipu",instance="quipu-3"}'
+        values: '60e9-0.34e9x120'
+      - series: 'quipu_disk_total_bytes{cluster="a",job="quipu",instance="quipu-3"}'
+        values: '100e9x200'
+      - series: 'quipu_archive_releasable_bytes{cluster="a",job="quipu",instance="quipu-3"}'
+        values: '0+0.34e9x120'
       - series: 'quipu_disk_free_bytes{cluster="a",job="quipu",instance="quipu-1"}'
         values: '40e9x120'
       - series: 'quipu_disk_total_bytes{cluster="a",job="quipu",instance="quipu-1"}'

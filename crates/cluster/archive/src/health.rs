@@ -35,6 +35,13 @@ impl Archiver {
         };
 
         for partition in self.archived_partitions(&image) {
+            if !gauges.is_stalled
+                && let Some(handle) = self.node.own_partition(partition)
+            {
+                let archived_bytes = handle.size_bytes().saturating_sub(handle.unarchived_bytes());
+                gauges.releasable_bytes += archived_bytes;
+            }
+
             let Ok(led) = self.led(partition) else { continue };
             gauges.bytes += led.hosted.handle.archive().batch_bytes();
             if led.topic.config.is_archived {
@@ -68,7 +75,7 @@ impl Archiver {
     }
 
     fn damaged(&self, image: &Image) -> Option<Problem> {
-        let mut damaged = self.node.loader.damaged();
+        let mut damaged = self.node.loader.damaged(|partition| self.node.own_partition(partition));
         // A follower that lags may still name an object that its leader has deleted.
         damaged.retain(|(partition, _)| self.led(*partition).is_ok());
         damaged.extend(self.verified_damage());

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_partition::archive::{Miss, Piece, PieceKey};
-use quipu_partition::{ArchiveError, ReadError};
+use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
 use quipu_runtime::{Clock, Deadline, LogLimiter, TaskGroup, run_blocking};
 use quipu_types::{ArchiveId, PartitionId, TopicId};
 use tokio::sync::watch;
@@ -160,12 +160,20 @@ impl Loader {
     }
 
     /// The URLs of the objects that loads have found missing or damaged, and that are still needed.
+    ///
+    /// Only the copy that `owner_of` returns counts. Another copy, such as the target of a move,
+    /// may name objects that the owner has swept.
     #[must_use]
-    pub fn damaged(&self) -> Vec<(PartitionId, String)> {
+    pub fn damaged(
+        &self,
+        owner_of: impl Fn(PartitionId) -> Option<PartitionHandle>,
+    ) -> Vec<(PartitionId, String)> {
         let state = self.0.state.lock();
         let mut damaged = Vec::new();
         for (key, failure) in &state.failures {
-            if let Some(url) = failure.damaged_url() {
+            if let Some(owner) = owner_of(key.partition)
+                && let Some(url) = failure.damaged_url(&owner)
+            {
                 damaged.push((key.partition, url.to_owned()));
             }
         }

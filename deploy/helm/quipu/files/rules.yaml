@@ -663,6 +663,8 @@ groups:
           predict_linear(quipu_disk_free_bytes[1h], 4 * 3600) < 0
           and
           quipu_disk_free_bytes < 0.5 * quipu_disk_total_bytes
+          unless
+          predict_linear(quipu_disk_free_bytes[1h], 4 * 3600) + predict_linear(quipu_archive_releasable_bytes[1h], 4 * 3600) > 0
         for: 10m
         labels:
           severity: warning

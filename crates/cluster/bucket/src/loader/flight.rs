@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_partition::ArchiveError;
 use quipu_partition::archive::{Miss, Piece, PieceKey, PieceRequest};
+use quipu_partition::{ArchiveError, PartitionHandle};
 use quipu_runtime::{OnExit, run_blocking};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -75,9 +75,10 @@ impl Failure {
         (now < self.at + FAILURE_AGE_MAX).then(|| self.error.clone())
     }
 
-    pub(super) fn damaged_url(&self) -> Option<&str> {
+    pub(super) fn damaged_url(&self, owner: &PartitionHandle) -> Option<&str> {
         let ArchiveError::Damaged { url, .. } = &self.error else { return None };
-        self.miss.is_current().then_some(url.as_str())
+        let is_needed = self.miss.is_from(owner) && self.miss.is_current();
+        is_needed.then_some(url.as_str())
     }
 }
 

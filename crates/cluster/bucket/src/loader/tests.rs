@@ -187,11 +187,12 @@ async fn a_damaged_object_is_reported_with_its_url_until_it_is_restored() {
             panic!("{error}")
         };
         assert!(url.ends_with(&name));
-        assert_eq!(twins.loader.damaged(), [(twins.cold().id(), url)]);
+        assert_eq!(twins.loader.damaged(|_| Some(twins.cold())), [(twins.cold().id(), url)]);
+        assert!(twins.loader.damaged(|_| Some(twins.local())).is_empty(), "another copy owns it");
 
         twins.bucket.insert(&name, intact.clone());
         read_at(&twins, &reader, 40).await.unwrap();
-        assert!(twins.loader.damaged().is_empty());
+        assert!(twins.loader.damaged(|_| Some(twins.cold())).is_empty());
     }
 }
 

@@ -13,6 +13,7 @@ use super::entry::Entry;
 use super::piece::{Content, Directory, Piece, PieceKey};
 use super::section::Section;
 use super::shared::SharedArchive;
+use crate::reader::PartitionHandle;
 
 /// The archived part of a partition. Unlike a handle, it keeps no file open.
 #[derive(Debug)]
@@ -145,6 +146,12 @@ impl Miss {
         let location = self.log.state.section().locate(offsets.start);
         let is_replaced = location != self.section.locate(offsets.start);
         !is_trimmed && !is_replaced && !self.log.is_closed()
+    }
+
+    /// Whether the read was of this copy of the partition. A node can have two during a move.
+    #[must_use]
+    pub fn is_from(&self, handle: &PartitionHandle) -> bool {
+        Arc::ptr_eq(&self.log.state, &handle.archive)
     }
 
     /// The same miss without its pins, for keeping it for a long time.
