@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use quipu_client::health::sentences;
+use quipu_client::health::{Problem, sentences};
 use quipu_client::{Client, ClientBuilder, NodeId, Security, TimestampMs, framework};
 use quipu_insight::doctor::views::wall_ms;
 use tracing_subscriber::EnvFilter;
@@ -164,8 +164,10 @@ pub async fn check_healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()>
     let nodes = || nodes.iter().copied().filter(|node| !removed.contains(node));
 
     for node in nodes() {
-        let cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
-        ensure!(cluster.is_healthy, "{}", sentences(&cluster.problems).join("; "));
+        let mut cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
+        // Nodes must be able to start during an outage of the bucket.
+        cluster.problems.retain(|problem| !matches!(problem, Problem::ArchiveStalled { .. }));
+        ensure!(cluster.problems.is_empty(), "{}", sentences(&cluster.problems).join("; "));
         let is_alive =
             |other: &u64| cluster.nodes.iter().any(|it| it.node_id == *other && it.is_alive);
         if let Some(other) = nodes().find(|other| !is_alive(other)) {
