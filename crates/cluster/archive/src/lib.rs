@@ -10,6 +10,7 @@
 //! - Start reading at `schedule.rs`, then `upload.rs` and `sweep.rs`.
 
 mod archiver;
+mod backlog;
 mod claim;
 mod deleted_topics;
 mod erasure;

@@ -341,6 +341,12 @@ impl Consensus {
         self.peers.is_unfit_to_lead(node)
     }
 
+    /// Whether another node is alive, and last reported too little space for client writes.
+    #[must_use]
+    pub fn is_disk_short(&self, node: NodeId) -> bool {
+        self.is_alive(node) && self.peers.is_disk_short(node)
+    }
+
     /// Whether this node's disk hangs. Its replicas, including that of the metadata, then fall behind.
     #[must_use]
     pub fn is_disk_hung(&self) -> bool {

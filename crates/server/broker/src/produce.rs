@@ -343,11 +343,11 @@ impl Broker {
             return Err(StreamError::StreamsOnly { topic: route.topic.name.to_string() }.into());
         }
 
-        if let Err(full) = self.node.consensus.disk().admit(entry.batch.bytes().len()) {
+        if let Err(full) = self.admit_to_disks(&route, entry.batch.bytes().len()) {
             // If this node is not the leader, redirect instead of reporting a full disk. The leader
             // may have space.
             self.node.led_shard(route.shard)?;
-            return Err(ProduceError::StorageFull(full));
+            return Err(full);
         }
 
         // Use the time that a majority of the nodes agrees on. If the local clock is slow, a record
@@ -369,6 +369,15 @@ impl Broker {
             );
         }
         Ok(Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired })
+    }
+
+    fn admit_to_disks(&self, route: &Route, bytes: usize) -> Result<(), ProduceError> {
+        if route.topic.config.is_archived
+            && let Some(node) = self.inner.archiver.full_follower(route.shard)
+        {
+            return Err(ProduceError::FollowerFull { node });
+        }
+        self.node.consensus.disk().admit(bytes).map_err(ProduceError::StorageFull)
     }
 
     /// Counts and logs a batch that is already past its topic's retention time, and returns whether
