@@ -126,8 +126,9 @@ impl Fetcher {
         let now = self.started_at.elapsed();
         let observer = self.observer.clone();
         let Some(partition) = self.current_partition(requested) else { return Ok(()) };
-        // The load may fail again, so it does not end an outage.
-        if !fetched.is_loading {
+        if fetched.is_loading && fetched.records.is_empty() {
+            partition.record_loading(now);
+        } else {
             partition.record_success();
         }
         if let Some(observer) = observer {

@@ -1,5 +1,7 @@
 //! Per-partition state of the fetcher: the position and the retry state.
 
+use std::fmt::Display;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,12 +52,14 @@ pub(super) struct Partition {
     failing_since: Option<Duration>,
     last_failure_at: Duration,
     last_error: Option<Error>,
+    /// From the first to the last of the responses that only reported a load from the archive.
+    loading: Option<Range<Duration>>,
 }
 
-/// How long reading has been failing, and the last error.
+/// How long reading has made no progress, and why.
 pub(super) struct Stall<'a> {
     pub(super) duration: Duration,
-    pub(super) cause: &'a Error,
+    pub(super) cause: &'a dyn Display,
 }
 
 impl Partition {
@@ -81,6 +85,7 @@ impl Partition {
             failing_since: None,
             last_failure_at: Duration::ZERO,
             last_error: None,
+            loading: None,
         }
     }
 
@@ -129,6 +134,12 @@ impl Partition {
         self.not_before = Duration::ZERO;
         self.failing_since = None;
         self.last_error = None;
+        self.loading = None;
+    }
+
+    /// Records that the node waits for the archive. The load may fail, so this ends no outage.
+    pub(super) fn record_loading(&mut self, now: Duration) {
+        self.loading.get_or_insert(now..now).end = now;
     }
 
     /// Records a failure and backs off for at least the delay that the server requested.
@@ -155,15 +166,26 @@ impl Partition {
         self.last_error = Some(error);
     }
 
-    /// How long fetching has been failing, and why. `None` if the last attempt succeeded or the
-    /// partition is no longer read. The time after the last failure does not count, because the
-    /// next attempt may be a long poll, or may wait for the application.
+    /// How long fetching has been failing or loading, and why. `None` if the last attempt succeeded
+    /// or the partition is no longer read. The time after the last response does not count, because
+    /// the next attempt may be a long poll, or may wait for the application.
     pub(super) fn stall(&self) -> Option<Stall<'_>> {
         if self.is_done() {
             return None;
         }
-        let duration = self.last_failure_at.saturating_sub(self.failing_since?);
-        Some(Stall { duration, cause: self.last_error.as_ref()? })
+
+        let Some(loading) = &self.loading else {
+            let duration = self.last_failure_at.saturating_sub(self.failing_since?);
+            return Some(Stall { duration, cause: self.last_error.as_ref()? });
+        };
+
+        let since = self.failing_since.map_or(loading.start, |at| at.min(loading.start));
+        let until = self.last_failure_at.max(loading.end);
+        let cause: &dyn Display = match &self.last_error {
+            Some(error) => error,
+            None => &"the node is loading the records from the archive",
+        };
+        Some(Stall { duration: until.saturating_sub(since), cause })
     }
 
     /// Fails once the partition has been unreadable for `timeout`.
