@@ -337,6 +337,19 @@ async fn a_replay_keeps_its_position_and_requests_the_checksum_until_a_load_succ
 }
 
 #[tokio::test]
+async fn a_reader_without_archive_retries_ends_at_the_first_failed_load() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    fill(&client, 0, 1, 1).await;
+    cluster.lock().fetch_results.extend(failing_load());
+
+    let builder = client.replay("fees").retries_archive(false);
+    let error = builder.open().await.unwrap().next().await.unwrap().unwrap_err();
+
+    assert_eq!(error.code(), Some(ErrorCode::ArchiveUnavailable));
+}
+
+#[tokio::test]
 async fn an_outage_of_the_archive_ends_the_reader_although_new_loads_start() {
     let cluster = Cluster::start(1, 1).await;
     let client = cluster.client().await;

@@ -195,6 +195,8 @@ impl Fetcher {
             return Ok(());
         }
 
+        let is_archive_outage = error.code() == Some(ErrorCode::ArchiveUnavailable);
+        let retries_archive = self.config.retries_archive;
         let now = self.started_at.elapsed();
         let client = self.client.clone();
         let view = &client.view;
@@ -225,8 +227,11 @@ impl Fetcher {
                 view.set_leader(&partition.topic, requested.id.index.get(), leader);
                 partition.record_redirect(now, leader, error);
             }
+            Retry::After(_) if is_archive_outage && !retries_archive => {
+                return self.stop_partition(requested.id, error, output);
+            }
             // The leader is right, so the metadata needs no refresh.
-            Retry::After(pause) if error.code() == Some(ErrorCode::ArchiveUnavailable) => {
+            Retry::After(pause) if is_archive_outage => {
                 partition.back_off(now, pause, error);
             }
             Retry::After(pause) => {
