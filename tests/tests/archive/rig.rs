@@ -16,6 +16,9 @@ use tempfile::TempDir;
 pub(crate) const WAIT: Duration = Duration::from_secs(60);
 pub(crate) const VALUE_BYTES: usize = 16 << 10;
 
+/// The indexes are flushed every 10 s.
+const INDEX_FLUSH_WAIT: Duration = Duration::from_secs(15);
+
 const SETTINGS: [&str; 3] = [
     "archive.check-interval=500ms",
     "storage.retention-interval=200ms",
@@ -168,6 +171,15 @@ impl Rig {
             ensure!(!has_batches(&file) || file >= first_kept, "{} exists", file.display());
         }
         Ok(())
+    }
+
+    /// Kills all nodes and starts them without the bucket, so that nothing is cached.
+    pub(crate) async fn restart_in_outage(&mut self) -> Result<()> {
+        // Nothing shows when the indexes are flushed.
+        tokio::time::sleep(INDEX_FLUSH_WAIT).await;
+        self.cluster.kill_all()?;
+        self.bucket.start_outage()?;
+        self.cluster.start_all()
     }
 
     /// The objects with a topic's batches, by partition and offset.

@@ -71,7 +71,7 @@ impl Curl {
         Ok(text)
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Response> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Response> {
         self.send("GET", path, "").await
     }
 
@@ -82,7 +82,7 @@ impl Curl {
 
 impl Response {
     /// Checks the status, and a part of the text.
-    pub(super) fn is(self, status: u16, part: &str) -> Result<Self> {
+    pub(crate) fn is(self, status: u16, part: &str) -> Result<Self> {
         ensure!(
             self.status == status && self.text().contains(part),
             "no {status} {part:?}: {self}"
@@ -110,7 +110,7 @@ impl Response {
         self.body.split('<').filter_map(|it| it.split_once('>'))
     }
 
-    pub(super) fn attributes(&self, name: &str) -> Vec<String> {
+    pub(crate) fn attributes(&self, name: &str) -> Vec<String> {
         self.tags().filter_map(|(tag, _)| attribute(tag, name)).collect()
     }
 
