@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use quipu_metadata::Image;
 use quipu_node::Node;
 use quipu_runtime::{JobLost, OnExit};
-use quipu_types::{Offset, PartitionId};
+use quipu_types::PartitionId;
 
 use crate::archiver::{Archiver, ArchiverEnv};
 use crate::backlog::Backlog;
 use crate::error::Result;
-use crate::state::{Attempts, LastSweep, PartitionState};
+use crate::state::{Attempts, LastSweep, PartitionState, Trimmed};
 use crate::sweep::HeldObjects;
 
 /// How often the partitions are checked for due work, unless the check interval is shorter.
@@ -154,10 +154,13 @@ impl Archiver {
             self.node.tasks.spawn("archive-upload", OnExit::Log, uploads);
         }
 
-        let log_start = led.hosted.handle.kept_start();
-        let is_due = state.last_sweep.lock().is_due(self.now(), self.check_interval, log_start);
+        let trimmed = Trimmed {
+            log_start: led.hosted.handle.kept_start(),
+            requested_end: self.node.image().erasures.trims.end(partition),
+        };
+        let is_due = state.last_sweep.lock().is_due(self.now(), self.check_interval, trimmed);
         if self.try_start(&state.sweeps, is_due && self.expects_to_delete()) {
-            let sweep = Arc::clone(self).run_sweep(partition, state, log_start);
+            let sweep = Arc::clone(self).run_sweep(partition, state, trimmed);
             self.node.tasks.spawn("archive-sweep", OnExit::Log, sweep);
         }
     }
@@ -188,7 +191,7 @@ impl Archiver {
         self: Arc<Self>,
         partition: PartitionId,
         state: Arc<PartitionState>,
-        log_start: Offset,
+        trimmed: Trimmed,
     ) {
         let began_at = self.now();
         // A backup may take hours, which is no failure. The rewrite is left to a later sweep.
@@ -204,8 +207,8 @@ impl Archiver {
 
         if result.is_ok() {
             let is_settled = !is_copied && *state.unsettled_until.lock() <= began_at;
-            let log_start = is_settled.then_some(log_start);
-            *state.last_sweep.lock() = LastSweep { at: began_at, log_start };
+            let trimmed = is_settled.then_some(trimmed);
+            *state.last_sweep.lock() = LastSweep { at: began_at, trimmed };
         }
         self.finish("sweep", Some(partition), &state.sweeps, &result);
     }

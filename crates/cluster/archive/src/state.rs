@@ -62,16 +62,24 @@ impl Attempts {
     }
 }
 
+/// How far a partition is trimmed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Trimmed {
+    pub(crate) log_start: Offset,
+    /// The end of the users' trims. It rises after the log start, and a sweep may run in between.
+    pub(crate) requested_end: Offset,
+}
+
 /// When a partition is swept.
 pub(crate) struct LastSweep {
     pub(crate) at: Duration,
-    /// The log start at that time. `None` if a write may have failed since, on any node.
-    pub(crate) log_start: Option<Offset>,
+    /// The state at that time. `None` if a write may have failed since, on any node.
+    pub(crate) trimmed: Option<Trimmed>,
 }
 
 impl LastSweep {
-    pub(crate) fn is_due(&self, now: Duration, interval: Duration, log_start: Offset) -> bool {
-        let is_clean = self.log_start == Some(log_start);
+    pub(crate) fn is_due(&self, now: Duration, interval: Duration, trimmed: Trimmed) -> bool {
+        let is_clean = self.trimmed == Some(trimmed);
         let intervals = if is_clean { CLEAN_SWEEP_INTERVALS } else { DIRTY_SWEEP_INTERVALS };
         now.saturating_sub(self.at) >= interval.saturating_mul(intervals)
     }
@@ -106,14 +114,14 @@ impl PartitionState {
             uploads: Mutex::default(),
             sweeps: Mutex::default(),
             releases: Mutex::default(),
-            last_sweep: Mutex::new(LastSweep { at: now, log_start: None }),
+            last_sweep: Mutex::new(LastSweep { at: now, trimmed: None }),
             unsettled_until: Mutex::new(unsettled_until),
             damage: Mutex::default(),
         }
     }
 
     pub(crate) fn expect_garbage(&self) {
-        self.last_sweep.lock().log_start = None;
+        self.last_sweep.lock().trimmed = None;
     }
 }
 
@@ -145,11 +153,16 @@ mod tests {
 
     #[test]
     fn a_partition_is_swept_hourly_after_trims_or_failures_and_otherwise_weekly() {
-        for (swept_start, expected_hours) in [(None, 1), (Some(4), 1), (Some(5), 168)] {
-            let last = LastSweep { at: Duration::ZERO, log_start: swept_start.map(Offset::new) };
-            let is_due = |hours: &u64| {
-                last.is_due(Duration::from_secs(hours * 3_600), INTERVAL, Offset::new(5))
-            };
+        let current = Trimmed { log_start: Offset::new(5), requested_end: Offset::new(3) };
+        for (trimmed, expected_hours) in [
+            (None, 1),
+            (Some(Trimmed { log_start: Offset::new(4), ..current }), 1),
+            (Some(Trimmed { requested_end: Offset::ZERO, ..current }), 1),
+            (Some(current), 168),
+        ] {
+            let last = LastSweep { at: Duration::ZERO, trimmed };
+            let is_due =
+                |hours: &u64| last.is_due(Duration::from_secs(hours * 3_600), INTERVAL, current);
             assert_eq!((0..200).find(is_due), Some(expected_hours));
         }
     }
