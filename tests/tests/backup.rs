@@ -2,7 +2,7 @@
 
 mod clients;
 mod create;
-mod erase;
+pub(crate) mod erase;
 mod export;
 mod keys;
 mod point;
@@ -26,7 +26,12 @@ use serde_json::Value;
 use crate::cli::operator::{Ended, Operator, backup_key_file};
 
 /// Runs a command, and checks its exit code and that it prints `text` on either stream.
-async fn expect(operator: &Operator, line: &str, code: i32, text: &str) -> Result<Ended> {
+pub(crate) async fn expect(
+    operator: &Operator,
+    line: &str,
+    code: i32,
+    text: &str,
+) -> Result<Ended> {
     let ended = operator.run(&Vec::from_iter(line.split(' '))).await?;
     let has_text = ended.stderr.contains(text) || ended.stdout.contains(text);
     ensure!(

@@ -3,7 +3,7 @@
 pub(crate) mod bad_start;
 mod compaction;
 mod crash_points;
-mod damage;
+pub(crate) mod damage;
 mod disk_guard;
 mod durability;
 mod full_disk;

@@ -16,7 +16,7 @@ use crate::api::bad_input::batch::at::MAGIC as MAGIC_AT;
 use crate::cli::operator::{Ended, Operator};
 use crate::security::secured::Secured;
 
-const MARKER: &str = "Zaphod";
+pub(crate) const MARKER: &str = "Zaphod";
 /// The format byte of a batch.
 const MAGIC: u8 = 2;
 const WAIT: Duration = Duration::from_secs(90);
@@ -75,7 +75,7 @@ impl Bench {
 }
 
 /// The files that have the marker, also inside a compressed batch.
-fn marked(path: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn marked(path: &Path) -> Result<Vec<PathBuf>> {
     if path.is_dir() {
         let found: Result<Vec<_>> = path.read_dir()?.map(|it| marked(&it?.path())).collect();
         return Ok(found?.concat());

@@ -63,7 +63,7 @@ async fn read_all(client: &Client, count: usize) -> Result<()> {
 }
 
 /// The segments of the one partition on a node, oldest first.
-fn segments(cluster: &Cluster, node: u64) -> Result<Vec<PathBuf>> {
+pub(crate) fn segments(cluster: &Cluster, node: u64) -> Result<Vec<PathBuf>> {
     let node = cluster
         .nodes()
         .iter()
@@ -82,7 +82,7 @@ fn segments(cluster: &Cluster, node: u64) -> Result<Vec<PathBuf>> {
 }
 
 /// Flips two bits in a file and returns its original contents.
-fn rot(path: &Path, place: usize) -> Result<Vec<u8>> {
+pub(crate) fn rot(path: &Path, place: usize) -> Result<Vec<u8>> {
     let good = std::fs::read(path)?;
     let mut bad = good.clone();
     let length = bad.len();
@@ -116,7 +116,7 @@ async fn sealed(cluster: &mut Cluster, node: u64) -> Result<Vec<PathBuf>> {
     anyhow::bail!("node {node} has too few segments: {:?}", segments(cluster, node)?)
 }
 
-async fn are_whole(files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
+pub(crate) async fn are_whole(files: &BTreeMap<PathBuf, Vec<u8>>) -> Result<()> {
     until("repaired files", WAIT, || async {
         for (path, good) in files {
             ensure!(std::fs::read(path)? == *good, "{} is damaged", path.display());

@@ -57,6 +57,7 @@ impl Archiver {
         };
         let retention_time = self.retention_time(newest, config.timestamp_ahead_max_ms)?;
 
+        tracing::debug!(%partition, batches = batches.len(), "uploading an object");
         quipu_failpoint::hold("archive.upload.put.before");
         let mut entry = owned.write_object(batches).await?;
         entry.retention_time = retention_time;

@@ -207,7 +207,7 @@ const MOVES: &str = "replicas that move are the subject of tests/elasticity";
 const PARTITIONS: &str = "tests/elasticity moves partitions and crashes at each of these";
 const ROTS: &str = "damage to compacted topics is the subject of tests/damage";
 const LAST_RESORT: &str = "tests/recover.rs interrupts quipu recover at each of these";
-const ARCHIVE: &str = "these clusters have no archive";
+const ARCHIVE: &str = "tests/archive/crashes.rs crashes a leader at each of these";
 const SPARES: &str = "a gibibyte of purged files is kept for reuse";
 
 /// Failpoints that cannot be reached in a role, with the reason.

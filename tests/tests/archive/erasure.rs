@@ -1,0 +1,141 @@
+//! When an erasure is complete, no object has the key, even if an upload was in flight.
+
+use anyhow::{Result, ensure};
+use quipu_client::{ErasureReceipt, NewRecord};
+use quipu_testkit::until;
+
+use super::history::{BEFORE_PUT, CATALOG_OBJECTS, TOPIC};
+use super::rig::{Rig, WAIT, an_hour_ago};
+use crate::backup::erase::{MARKER, marked};
+
+async fn publish_marker(rig: &Rig) -> Result<()> {
+    let record = NewRecord::new(TOPIC, MARKER).key(MARKER).timestamp(an_hour_ago());
+    rig.client.publish(record).await?;
+    Ok(())
+}
+
+/// Archives the marker at offset 0, and holds its upload at offset 4. Returns the leader.
+async fn hold_marked_upload(rig: &Rig) -> Result<u64> {
+    publish_marker(rig).await?;
+    rig.extend(1..4).await?;
+    ensure!(marked(&rig.bucket.path())?.len() == 1, "the search misses the marker in an object");
+
+    let leader = rig.steady_leader().await?;
+    rig.hold_upload(leader, Box::pin(publish_marker(rig))).await?;
+    Ok(leader)
+}
+
+async fn start_erasure(rig: &Rig, key: &str) -> Result<()> {
+    rig.operate(&format!("erase start --key {key} --topic {TOPIC} --yes")).await.map(drop)
+}
+
+/// Waits until the erasure is blocked in the expected way. It must not complete instead.
+async fn wait_blocked(rig: &Rig, is_blocked: impl Fn(&ErasureReceipt) -> bool) -> Result<()> {
+    let receipt = until("the erasure to wait", WAIT, async || {
+        let receipt = rig.client.admin().erasure(1).await?;
+        ensure!(is_blocked(&receipt) || receipt.completed_ms.is_some(), "{receipt:?}");
+        Ok(receipt)
+    })
+    .await?;
+    ensure!(receipt.completed_ms.is_none(), "the erasure did not wait: {receipt:?}");
+    Ok(())
+}
+
+fn has_status(receipt: &ErasureReceipt, node: u64, text: &str) -> bool {
+    receipt.waiting_for.iter().any(|it| it.node == node && it.status.contains(text))
+}
+
+/// Returns the number of erased records.
+async fn wait_complete(rig: &Rig) -> Result<u64> {
+    until("the erasure to complete", WAIT, async || {
+        let receipt = rig.client.admin().erasure(1).await?;
+        ensure!(receipt.completed_ms.is_some(), "{receipt:?}");
+        Ok(receipt.records)
+    })
+    .await
+}
+
+fn check_unmarked(rig: &Rig) -> Result<()> {
+    let mut found = marked(&rig.bucket.path())?;
+    for node in rig.cluster.nodes() {
+        found.extend(marked(node.dir())?);
+    }
+    ensure!(found.is_empty(), "these files have the marker: {found:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_erasure_waits_for_the_upload_of_a_deposed_leader() -> Result<()> {
+    let rig = Rig::with_topic(3, &[]).await?;
+    let deposed = hold_marked_upload(&rig).await?;
+    rig.make_leader(deposed % 3 + 1).await?;
+    rig.wait_released(TOPIC).await?;
+
+    // The other nodes have finished this round, so the object arrives after the round's sweep.
+    start_erasure(&rig, MARKER).await?;
+    wait_blocked(&rig, |receipt| {
+        receipt.waiting_for.len() == 1 && has_status(receipt, deposed, "waiting for its uploads")
+    })
+    .await?;
+    rig.arm_node(deposed, &format!("{BEFORE_PUT}=off")).await?;
+
+    let erased = wait_complete(&rig).await?;
+    check_unmarked(&rig)?;
+    ensure!(erased == 2, "the receipt has {erased} records");
+    rig.check_history(1..4).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a crash and two elections"]
+async fn an_erasure_deletes_the_object_that_a_killed_leader_never_named() -> Result<()> {
+    let mut rig = Rig::with_topic(3, &[]).await?;
+    let leader = hold_marked_upload(&rig).await?;
+    start_erasure(&rig, MARKER).await?;
+    wait_blocked(&rig, |receipt| has_status(receipt, leader, "waiting for its uploads")).await?;
+
+    rig.arm_node(leader, &format!("archive.commit.before=crash;{BEFORE_PUT}=off")).await?;
+    rig.restart_crashed(leader).await?;
+
+    let erased = wait_complete(&rig).await?;
+    check_unmarked(&rig)?;
+    ensure!(erased == 2, "the receipt has {erased} records");
+    rig.check_history(1..4).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: uploads objects until there is a catalog"]
+async fn an_erasure_reaches_the_catalog_after_an_outage_and_a_crash_with_archive_off() -> Result<()>
+{
+    let mut rig = Rig::with_topic(1, &["archive.check-interval=100ms"]).await?;
+    rig.fill_catalog().await?;
+    rig.configure("archive", "off").await?;
+
+    rig.bucket.start_outage()?;
+    start_erasure(&rig, "key-20").await?;
+    wait_blocked(&rig, |receipt| has_status(receipt, 1, "cannot clean the archive")).await?;
+
+    // The search commits after each object.
+    rig.arm_node(1, "archive.commit.before=20*off->crash").await?;
+    rig.bucket.end_outage()?;
+    rig.restart_crashed(1).await?;
+
+    let erased = wait_complete(&rig).await?;
+    ensure!(erased == 1, "the receipt has {erased} records");
+    rig.check_not_stored(20).await?;
+    rig.check_history((0..CATALOG_OBJECTS).filter(|number| *number != 20)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for uploads and for two rounds"]
+async fn an_erasure_deletes_the_late_upload_of_a_deleted_topic() -> Result<()> {
+    let rig = Rig::with_topic(1, &[]).await?;
+    hold_marked_upload(&rig).await?;
+    start_erasure(&rig, MARKER).await?;
+    wait_blocked(&rig, |receipt| has_status(receipt, 1, "waiting for its uploads")).await?;
+
+    rig.client.admin().delete_topic(TOPIC).await?;
+    rig.arm_node(1, &format!("{BEFORE_PUT}=off")).await?;
+
+    wait_complete(&rig).await?;
+    check_unmarked(&rig)
+}
