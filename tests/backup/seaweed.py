@@ -1,6 +1,8 @@
 """SeaweedFS as an S3 server on loopback. As a program, it prints its variables and runs until Ctrl-C."""
 
+import hashlib
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -65,11 +67,30 @@ class Seaweed:
         assert self.process.child.poll() is None, self.process.output()
         return self.request("PUT").returncode == 0
 
+    def warm_up(self) -> None:
+        """Waits until writes are fast. A new server delays all but the first for about 15 s."""
+        content = "x" * 10_000
+        digest = hashlib.sha256(content.encode()).hexdigest()
+        headers = ["-HContent-Type: application/octet-stream", f"-Hx-amz-content-sha256: {digest}"]
+        for _ in range(2):
+            self.request("PUT", "/warm-up", *headers, "--data-binary", content).check_returncode()
+
     def request(self, method: str, path: str = "", *options: str) -> subprocess.CompletedProcess:
         """Sends a request for the bucket, or for a path in it."""
         login = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{KEY}:{SECRET}"]
         command = ["curl", "--fail", "--noproxy", "*", "--max-time", "60", *login, f"-X{method}"]
         return subprocess.run([*command, *options, f"{self.address}/quipu{path}"], capture_output=True)
+
+    def read(self, name: str) -> bytes:
+        response = self.request("GET", f"/{name}")
+        assert response.returncode == 0, f"cannot read {name}: {response.stderr[-200:]}"
+        return response.stdout
+
+    def names(self, folder: str) -> list[str]:
+        """The objects at any depth below a folder of the bucket's root."""
+        listing = self.read(f"?prefix={folder}%2F").decode()
+        assert "<IsTruncated>false" in listing, f"the objects in {folder} do not fit into one listing"
+        return re.findall(r"<Key>([^<]*)</Key>", listing)
 
 
 if __name__ == "__main__":

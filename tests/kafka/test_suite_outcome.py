@@ -27,6 +27,7 @@ RUNNERS = [
     "tests/scenarios/run.py",
     "tests/sinks/run.py",
     "tests/backup/run.py",
+    "tests/archive/run.py",
     "tests/asyncapi/check.py asyncapi.json",
     "clients/python/tests/run.py",
     "clients/python/tests/run.py --quick",

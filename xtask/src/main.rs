@@ -70,6 +70,7 @@ Usage: cargo xtask <verb>
   scenarios
           build, then play the scenarios of examples/ on three secure nodes while nodes are
           killed; arguments go to pytest
+  archive build, then test the archive with Kafka clients and an S3 server that fails; see --help
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   compare a release build with Kafka, NATS and RabbitMQ. --help lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME

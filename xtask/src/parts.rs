@@ -88,6 +88,12 @@ pub(crate) const PARTS: &[Part] = &[
         steps: &[Step::LongTests],
     },
     Part {
+        name: "archive-2",
+        about: "the archive in an S3 server that fails, with Kafka clients",
+        inputs: &["tests/archive", "tests/backup", "tests/kafka"],
+        steps: &[Step::Python(&python::ARCHIVE, &[])],
+    },
+    Part {
         name: "archive-3",
         about: "chaos runs with archived topics and faults of the bucket",
         inputs: &["jepsen"],

@@ -26,6 +26,7 @@ pub(crate) const PACKAGE: PythonSuite = suite("clients/python/tests/run.py", &[]
 pub(crate) const SCENARIOS: PythonSuite = suite("tests/scenarios/run.py", EXAMPLES, &[]);
 pub(crate) const SINKS: PythonSuite = suite("tests/sinks/run.py", &[], &[]);
 pub(crate) const RESTORE_DRILL: PythonSuite = suite("tests/backup/run.py", EXAMPLES, &[]);
+pub(crate) const ARCHIVE: PythonSuite = suite("tests/archive/run.py", &[], &[]);
 pub(crate) const DEPLOY: PythonSuite = suite("deploy/tests/run.py", &[], packages::LINTIAN);
 pub(crate) const ALERTS: PythonSuite = suite("deploy/prometheus/tests/run.py", &[], &[]);
 pub(crate) const KUBERNETES: PythonSuite =
@@ -51,6 +52,7 @@ pub(crate) fn of_verb(verb: &str) -> Option<&'static PythonSuite> {
         "console" => Some(&CONSOLE),
         "python" => Some(&PACKAGE),
         "scenarios" => Some(&SCENARIOS),
+        "archive" => Some(&ARCHIVE),
         "deploy" => Some(&DEPLOY),
         "alerts" => Some(&ALERTS),
         "kubernetes" => Some(&KUBERNETES),
