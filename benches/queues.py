@@ -8,6 +8,7 @@ The rounds of the contenders alternate. Each figure is a median, followed by the
 """
 
 import argparse
+import os
 import socket
 import statistics
 import subprocess
@@ -36,15 +37,17 @@ def report(name: str, values: list[float], digits: int = 0) -> None:
     print(f"{name}: {median} ({low} to {high})", flush=True)
 
 
-def compare(args, contenders: dict, ratios: list[tuple[str, str]]) -> None:
+def compare(args, contenders: dict, ratios: list[tuple[str, str]], unit: str = "records/s", digits: int = 0) -> None:
+    load_before = os.getloadavg()[0]
     rates = {name: [] for name in contenders}
     for number in range(args.rounds):
         for name in reversed(rates) if number % 2 else rates:
             rates[name].append(contenders[name]())
     for name, values in rates.items():
-        report(f"{name} (records/s)", values)
+        report(f"{name} ({unit})", values, digits)
     for ours, theirs in ratios:
         report(f"{ours} / {theirs}", [a / b for a, b in zip(rates[ours], rates[theirs])], 2)
+    print(f"load: {load_before:.1f} before, {os.getloadavg()[0]:.1f} after", flush=True)
 
 
 def install_rabbitmq() -> Path:
@@ -128,12 +131,15 @@ def publish(args):
         compare(args, contenders, [tuple(contenders)])
 
 
-def main(about: str, client: str, functions: tuple, sizes: dict[str, int]) -> None:
+def main(about: str, client: str | None, functions: tuple, sizes: dict[str, int]) -> None:
     parts = {it.__name__: it for it in functions}
     parser = argparse.ArgumentParser(description=about, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("parts", nargs="*", default=list(parts))
     release = ROOT / "target/release"
-    for flag, default in {"quipu": release / "quipu", "client": release / client, "baseline": None}.items():
+    binaries = {"quipu": release / "quipu", "baseline": None}
+    if client:
+        binaries["client"] = release / client
+    for flag, default in binaries.items():
         parser.add_argument(f"--{flag}", type=lambda it: Path(it).absolute(), default=default, metavar="BINARY")
     for flag, default in {"rounds": 3, "seconds": 4, **sizes}.items():
         parser.add_argument(f"--{flag}", type=int, default=default)
