@@ -76,7 +76,9 @@ impl MemoryBucket {
         BucketError { kind, message: format!("{}: {}", self.url(name), kind.label()) }
     }
 
-    fn content(&self, name: &str) -> Option<Bytes> {
+    /// Reads an object without a request.
+    #[must_use]
+    pub fn content(&self, name: &str) -> Option<Bytes> {
         self.state.lock().objects.get(name).cloned()
     }
 

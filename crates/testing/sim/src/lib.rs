@@ -5,6 +5,7 @@
 //!   writes, and a model of the data that must survive.
 //! - [`l1`] simulates a cluster: several nodes running openraft, network partitions and process
 //!   crashes.
+//! - [`archive`] adds archived topics and a faulty bucket to that cluster.
 //! - [`l2`] adds clients: brokers on those nodes, producers, consumer groups and retention.
 //!
 //! The seed determines everything: sizes, commands, faults, and the times of crashes and power
@@ -25,6 +26,7 @@
 //! - Start reading at [`run_seed`], then `world.rs`, then `replica.rs`. For clusters start at
 //!   [`l1`], for clients at [`l2`].
 
+pub mod archive;
 mod batch;
 mod cluster;
 mod commands;

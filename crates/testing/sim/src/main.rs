@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use quipu_sim::{Failure, Plant, Trace, l1, l2, run_seed, run_seeds};
+use quipu_sim::{Failure, Plant, Trace, archive, l1, l2, run_seed, run_seeds};
 
 /// Simulates Quipu under faults. Exit codes: 0 no violation found, 1 a seed failed, 2 usage error.
 #[derive(Debug, Parser)]
@@ -25,6 +25,9 @@ enum Layer {
     /// Simulates a cluster under load: process kills, power cuts, network partitions and slow
     /// disks.
     L1(Runs<l1::Plant>),
+    /// Simulates a cluster with archived topics. In addition to the faults of l1, requests to the
+    /// bucket fail, arrive late and repeat.
+    Archive(Runs<archive::Plant>),
     /// Simulates a cluster with brokers, producers and consumer groups. In addition to the faults
     /// of l1, members crash, stall and return late, old records are deleted, and clocks jump.
     ///
@@ -59,6 +62,7 @@ fn main() -> ExitCode {
     let ended = match Cli::parse().layer {
         Layer::L0(runs) => l0(&runs),
         Layer::L1(runs) => apart(&runs, l1::run_seed, l1::run_seeds),
+        Layer::Archive(runs) => apart(&runs, archive::run_seed, archive::run_seeds),
         Layer::L2(runs) => apart(&runs, l2::run_seed, l2::run_seeds),
     };
     match ended {

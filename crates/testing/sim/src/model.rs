@@ -17,6 +17,7 @@ use quipu_types::{EntryId, PartitionId, Term, TimestampMs};
 use self::partition::PartitionModel;
 use crate::stop::{Step, Stop, check};
 
+pub(crate) use self::partition::is_same_batch;
 pub(crate) use self::producers::NextSequence;
 
 /// One applied command, with its outcome and the state before and after it.
@@ -141,8 +142,9 @@ impl Model {
                 let found = self.hosted(partition).filter(|it| it.ownership.is_receiving(by));
                 found.map_or(Outcome::Misplaced, |found| found.import_start(log_start, archive))
             }
-            PartitionControl::TakeOver { .. } | PartitionControl::Unseal { .. } => {
-                unreachable!("simulated moves are small, and are never cancelled: {control:?}")
+            PartitionControl::Unseal { partition, by } => self.unseal(partition, by),
+            PartitionControl::TakeOver { .. } => {
+                unreachable!("simulated moves are too small for a handover: {control:?}")
             }
         }
     }
@@ -170,6 +172,11 @@ impl Model {
     /// The log start and the high watermark of a partition, if it is hosted.
     pub(crate) fn progress(&self, partition: PartitionId) -> Option<(u64, u64)> {
         self.partitions.get(&partition).map(|found| (found.log_start(), found.high_watermark()))
+    }
+
+    /// The newest batch of a partition, as it is stored.
+    pub(crate) fn last_batch(&self, partition: PartitionId) -> Option<Bytes> {
+        self.partitions.get(&partition)?.last_batch()
     }
 
     /// Total size of the batches that a partition retains.

@@ -1,7 +1,8 @@
-//! The fault that is planted in a run of L1 or L2.
+//! The fault that is planted in a run of a cluster.
 
 use std::fmt;
 
+use crate::archive::Plant as ArchivePlant;
 use crate::l1::Plant as L1Plant;
 use crate::l2::Plant as L2Plant;
 
@@ -9,12 +10,19 @@ use crate::l2::Plant as L2Plant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Planted {
     L1(L1Plant),
+    Archive(ArchivePlant),
     L2(L2Plant),
 }
 
 impl From<L1Plant> for Planted {
     fn from(plant: L1Plant) -> Self {
         Self::L1(plant)
+    }
+}
+
+impl From<ArchivePlant> for Planted {
+    fn from(plant: ArchivePlant) -> Self {
+        Self::Archive(plant)
     }
 }
 
@@ -28,6 +36,7 @@ impl fmt::Display for Planted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::L1(plant) => plant.fmt(f),
+            Self::Archive(plant) => plant.fmt(f),
             Self::L2(plant) => plant.fmt(f),
         }
     }

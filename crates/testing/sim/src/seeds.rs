@@ -28,6 +28,8 @@ pub enum Layer {
     L0,
     /// A cluster.
     L1,
+    /// A cluster with an archive.
+    Archive,
     /// A cluster with its brokers, and clients.
     L2,
 }
@@ -38,6 +40,7 @@ impl Layer {
         match self {
             Self::L0 => "l0",
             Self::L1 => "l1",
+            Self::Archive => "archive",
             Self::L2 => "l2",
         }
     }

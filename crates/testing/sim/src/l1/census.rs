@@ -154,6 +154,38 @@ pub enum Event {
     SlotChanged,
     /// A batch that its leader had compressed was appended.
     Compressed,
+    /// A section named a new object.
+    Uploaded,
+    /// An object was replaced by one without its trimmed records.
+    Rewritten,
+    /// A section named a new catalog.
+    CatalogNamed,
+    /// A replica released segments.
+    Released,
+    /// Released records were read.
+    ColdRead,
+    /// A snapshot omitted records that its replica lacked, because they are archived.
+    SnapshotSkipped,
+    /// A partition move omitted archived records.
+    MoveSkipped,
+    /// A partition move was cancelled after its seal.
+    Unsealed,
+    /// A trimmed or replaced object was deleted.
+    ObjectSwept,
+    /// An object that was never named was deleted.
+    OrphanSwept,
+    /// An old catalog was deleted.
+    CatalogSwept,
+    /// An object of a deleted topic was deleted.
+    TopicSwept,
+    /// A request to the bucket failed.
+    RequestFailed,
+    /// An object was written or deleted after that request had failed.
+    ChangedLate,
+    /// The bucket repeated a write or a deletion.
+    ChangedTwice,
+    /// A cluster and a started copy of its disks both reported their conflict.
+    CopyDetected,
 }
 
 /// Counts of events.

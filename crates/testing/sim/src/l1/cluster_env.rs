@@ -14,7 +14,16 @@ use super::oracle::Oracle;
 use super::plan::Plan;
 use super::replicas::Replicas;
 use super::run_context::RunContext;
+use crate::archive::ArchiveSimEnv;
 use crate::l2::BrokerSimEnv;
+
+/// What the nodes run in addition to their shards.
+#[derive(Clone)]
+pub(crate) enum Services {
+    None,
+    Archive(ArchiveSimEnv),
+    Broker(Arc<BrokerSimEnv>),
+}
 
 /// The environment of one run. Clones share it.
 #[derive(Clone)]
@@ -26,8 +35,7 @@ pub(crate) struct ClusterEnv {
     pub(crate) tasks: TaskGroup,
     oracles: Arc<Vec<(ShardId, Arc<Mutex<Oracle>>)>>,
     pub(crate) replicas: Replicas,
-    /// The brokers' environment, if the nodes run a broker.
-    pub(crate) broker_env: Option<Arc<BrokerSimEnv>>,
+    pub(crate) services: Services,
 }
 
 impl ClusterEnv {
@@ -36,19 +44,29 @@ impl ClusterEnv {
         plan: Arc<Plan>,
         net: Net,
         tasks: TaskGroup,
-        broker_env: Option<Arc<BrokerSimEnv>>,
+        services: Services,
     ) -> Self {
         let replicas = Replicas::new(context.clone());
-        let oracle = |shard| match &broker_env {
-            Some(broker_env) => {
-                Oracle::new(shard, replicas.clone()).watched_by(broker_env.watch(&context, shard))
+        let oracle = |shard| {
+            let oracle = Oracle::new(shard, replicas.clone());
+            match &services {
+                Services::None => oracle,
+                Services::Archive(env) => oracle.watched_by(Box::new(env.clone())),
+                Services::Broker(env) => oracle.watched_by(env.watch(&context, shard)),
             }
-            None => Oracle::new(shard, replicas.clone()),
         };
         let shards = (1..=plan.storage.shards).map(ShardId::new);
         let oracles = shards.map(|shard| (shard, Arc::new(Mutex::new(oracle(shard)))));
         let oracles = Arc::new(oracles.collect());
-        Self { context, plan, net, tasks, oracles, replicas, broker_env }
+        Self { context, plan, net, tasks, oracles, replicas, services }
+    }
+
+    pub(crate) const fn broker_env(&self) -> Option<&Arc<BrokerSimEnv>> {
+        if let Services::Broker(env) = &self.services { Some(env) } else { None }
+    }
+
+    pub(crate) const fn archive_env(&self) -> Option<&ArchiveSimEnv> {
+        if let Services::Archive(env) = &self.services { Some(env) } else { None }
     }
 
     /// All shards.

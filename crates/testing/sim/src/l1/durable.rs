@@ -9,12 +9,12 @@ use quipu_types::{EntryId, ReplicaId, ShardId};
 use super::forgotten::Forgotten;
 
 /// The durable state of one node. It is created once, and every start is checked against it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Durable {
     shards: BTreeMap<ShardId, DurableShard>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct DurableShard {
     /// The replica that this state belongs to.
     replica: Option<ReplicaId>,

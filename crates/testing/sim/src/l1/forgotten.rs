@@ -7,7 +7,7 @@ use quipu_journal::{JournalEntry, RaftGroupJournal};
 use quipu_types::LogIndex;
 
 /// The truncated entries of one shard.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Forgotten {
     held: BTreeMap<LogIndex, JournalEntry>,
     /// The entries that the last truncation removed.

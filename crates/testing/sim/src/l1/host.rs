@@ -196,6 +196,20 @@ impl Host {
         end
     }
 
+    /// Replaces the disk with a snapshot of another machine's, whose process keeps running.
+    pub(crate) fn copy_from(&self, original: &Self) {
+        let source = original.state();
+        let process = source.process.as_ref().expect("the original is running");
+        let state = &mut *self.state();
+        state.lives = source.lives;
+        state.remains = source.remains.clone();
+
+        let trace = self.cluster_env.context.trace();
+        let mut leaving = Leaving { rng: &mut state.rng, trace, plant: None };
+        state.remains.left(&process.tables(), End::Kill, &mut leaving);
+        *self.durable.lock() = original.durable.lock().clone();
+    }
+
     /// Shuts the process down cleanly.
     pub(crate) async fn stop(&self) {
         let Some(process) = self.process() else { return };

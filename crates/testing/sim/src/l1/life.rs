@@ -47,7 +47,12 @@ impl Life {
 
     /// Waits for `something` or for the end of the run. Returns whether the process is still alive.
     pub(crate) async fn is_going(&self, something: impl Future<Output = ()>) -> bool {
-        self.over.run_until_cancelled(something).await.is_some() && !self.is_over()
+        self.unless_over(something).await.is_some()
+    }
+
+    /// Like [`Self::is_going`], but returns the output if the process is still alive.
+    pub(crate) async fn unless_over<T>(&self, something: impl Future<Output = T>) -> Option<T> {
+        self.over.run_until_cancelled(something).await.filter(|_| !self.is_over())
     }
 
     /// Waits for the end of the run.

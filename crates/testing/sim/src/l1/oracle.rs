@@ -36,6 +36,7 @@ pub(crate) trait Watch: Send {
     fn applied(&mut self, step: &Applied<'_>) -> Result<(), String>;
 }
 
+#[derive(Clone)]
 struct Entry {
     id: EntryId,
     payload: Payload,
@@ -69,6 +70,13 @@ impl Oracle {
     pub(crate) fn watched_by(mut self, watch: Box<dyn Watch>) -> Self {
         self.watch = Some(watch);
         self
+    }
+
+    /// Continues from the log of another cluster.
+    pub(crate) fn copy_from(&mut self, original: &Self) {
+        self.entries.clone_from(&original.entries);
+        self.states.clone_from(&original.states);
+        self.leaders.clone_from(&original.leaders);
     }
 
     /// The number of entries that at least one replica has applied.

@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use super::census::Event;
-use super::cluster_env::ClusterEnv;
+use super::cluster_env::{ClusterEnv, Services};
 use super::durable::Durable;
 use super::ids::{CLUSTER, directory_of, replica_on};
 use super::life::Life;
@@ -68,7 +68,15 @@ pub(crate) struct Process {
     count: watch::Sender<usize>,
     metadata: OnceLock<Metadata>,
     routes: OnceLock<Routes>,
+    archiving: OnceLock<Archiving>,
     rng: Mutex<Rng>,
+}
+
+/// The services of a process with an archive.
+#[derive(Clone)]
+pub(crate) struct Archiving {
+    pub(crate) node: Arc<quipu_node::Node>,
+    pub(crate) archiver: Arc<Archiver>,
 }
 
 /// A shard's replica in a process. Clones refer to the same replica.
@@ -87,11 +95,12 @@ impl Process {
     pub(crate) fn begin(cluster_env: &ClusterEnv, node: Node, life: Life, mut rng: Rng) -> Self {
         let (reporter, fatal) = Fatal::new();
         let tasks = TaskGroup::root(&format!("node-{}", life.node()), reporter);
-        let clock = match &cluster_env.broker_env {
-            Some(broker_env) => broker_env.clock(life.node()),
+        let clock = match &cluster_env.services {
+            Services::Broker(broker_env) => broker_env.clock(life.node()),
+            Services::Archive(_) => Clock::fixed(cluster_env.context.wall_ms()),
             // Nothing in this layer may depend on the wall clock, or on how it compares with the
             // clocks of other nodes or earlier processes.
-            None => Clock::fixed(pick(&mut rng, &WALL_MS)),
+            Services::None => Clock::fixed(pick(&mut rng, &WALL_MS)),
         };
         let connector = Arc::new(SimConnector::new(cluster_env.net.clone(), life.clone()));
         let identity = PeerIdentity {
@@ -125,6 +134,7 @@ impl Process {
             count: watch::Sender::new(0),
             metadata: OnceLock::new(),
             routes: OnceLock::new(),
+            archiving: OnceLock::new(),
             rng: Mutex::new(rng),
         }
     }
@@ -165,7 +175,7 @@ impl Process {
 
     /// Opens all shards, after checking the state that the previous process left.
     pub(crate) async fn open(self: &Arc<Self>, durable: &Arc<Mutex<Durable>>) -> Step {
-        match self.cluster_env.broker_env.clone() {
+        match self.cluster_env.broker_env().cloned() {
             Some(broker_env) => self.open_by_broker(&broker_env, durable).await?,
             None if self.cluster_env.plan.moves.is_some() => self.join(durable).await?,
             None => {
@@ -355,7 +365,7 @@ impl Process {
         let around =
             || view.shard(group.clone(), Arc::clone(&consensus), clock.clone(), &self.tasks);
         let has_broker =
-            self.cluster_env.broker_env.is_some() || self.cluster_env.plan.moves.is_some();
+            self.cluster_env.broker_env().is_some() || self.cluster_env.plan.moves.is_some();
         let shard = has_broker.then(around);
         Ok(RunningShard { group, replica, consensus, clock, shard })
     }

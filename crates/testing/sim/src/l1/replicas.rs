@@ -28,7 +28,7 @@ pub(crate) struct Replicas {
 }
 
 /// The replica history of one shard.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ReplicaHistory {
     /// Every version of the shard's metadata record that appeared in any node's image.
     records: BTreeMap<MetadataVersion, ShardRecord>,
@@ -53,6 +53,11 @@ impl Replicas {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ShardId, ReplicaHistory>> {
         self.shards.lock()
+    }
+
+    /// Continues from the history of another cluster.
+    pub(crate) fn copy_from(&self, original: &Self) {
+        *self.lock() = original.lock().clone();
     }
 
     /// Records an image that a node has published.

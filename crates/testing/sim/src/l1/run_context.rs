@@ -13,6 +13,9 @@ use super::plant::Plant;
 use crate::planted::Planted;
 use crate::trace::Trace;
 
+/// The start time of every run. Unit: milliseconds since 1970.
+const BEGIN_MS: i64 = 1_700_000_000_000;
+
 /// The shared state of one run. Clones share it.
 #[derive(Clone)]
 pub(crate) struct RunContext {
@@ -45,7 +48,7 @@ impl RunContext {
     pub(crate) const fn plant(&self) -> Option<Plant> {
         match self.plant {
             Some(Planted::L1(plant)) => Some(plant),
-            Some(Planted::L2(_)) | None => None,
+            Some(Planted::Archive(_) | Planted::L2(_)) | None => None,
         }
     }
 
@@ -57,6 +60,11 @@ impl RunContext {
     /// Simulated time since the beginning.
     pub(crate) fn now(&self) -> Duration {
         self.begun.elapsed()
+    }
+
+    /// The true time. Unit: milliseconds since 1970.
+    pub(crate) fn wall_ms(&self) -> i64 {
+        BEGIN_MS + i64::try_from(self.now().as_millis()).expect("runs are short")
     }
 
     /// Adds an event to the trace.

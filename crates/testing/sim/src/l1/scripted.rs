@@ -9,6 +9,7 @@ use quipu_runtime::{Deadline, Rng};
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
 use super::client::is_ready;
+use super::cluster_env::Services;
 use super::entropy::seed_thread;
 use super::mover::Cut;
 use super::net::NetworkLatency;
@@ -121,7 +122,7 @@ fn run(
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let context = RunContext::new(Trace::silent(), None);
-            let mut world = World::of(plan(delay), Rng::seeded(1), context.clone(), None);
+            let mut world = World::of(plan(delay), Rng::seeded(1), context.clone(), Services::None);
             world.start();
             world.form().await;
             let cluster = Cluster { world: &world };

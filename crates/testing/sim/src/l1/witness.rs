@@ -1,6 +1,7 @@
 //! A wrapper that sits between consensus and a shard's real state machine, and checks the behaviour
 //! of both.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -11,10 +12,11 @@ use quipu_consensus::{
     SnapshotSource, StateMachine, StateMachineError,
 };
 use quipu_journal::RaftGroupJournal;
+use quipu_partition::PartitionHandle;
 use quipu_runtime::Rng;
 use quipu_shard::ShardStateMachine;
 use quipu_shard::sim::SimView;
-use quipu_types::{EntryId, ReplicaId, ShardId, Term};
+use quipu_types::{EntryId, Offset, PartitionId, ReplicaId, ShardId, Term};
 
 use super::census::Event;
 use super::durable::Durable;
@@ -103,6 +105,22 @@ impl Replica {
         {
             let (node, shard) = (self.life.node(), self.shard);
             self.context.violated(format!("node {node} shard {shard}: checkpoint failed: {what}"));
+        }
+    }
+
+    fn offsets(&self, of: fn(&PartitionHandle) -> Offset) -> BTreeMap<PartitionId, Offset> {
+        self.view.partitions().iter().map(|handle| (handle.id(), of(handle))).collect()
+    }
+
+    /// Counts the partitions that have released retained records beyond the given offsets.
+    fn count_released(&self, event: Event, beyond: &BTreeMap<PartitionId, Offset>) {
+        for handle in self.view.partitions() {
+            let partition = handle.id();
+            let from = beyond.get(&partition).copied().unwrap_or_default();
+            let to = handle.released_end();
+            if to > from.max(handle.progress().log_start()) {
+                self.note(Some(event), format_args!("has released {partition} up to {to}"));
+            }
         }
     }
 
@@ -251,7 +269,10 @@ impl StateMachine for Witness {
     }
 
     fn end_checkpoint(&mut self) -> Option<CheckpointCleanup> {
-        self.machine.end_checkpoint()
+        let released_ends = self.replica.offsets(PartitionHandle::released_end);
+        let cleanup = self.machine.end_checkpoint();
+        self.replica.count_released(Event::Released, &released_ends);
+        cleanup
     }
 
     fn snapshot(&mut self) -> Result<Arc<dyn SnapshotSource>, StateMachineError> {
@@ -282,7 +303,9 @@ impl StateMachine for Witness {
     ) -> Result<(), StateMachineError> {
         self.check_state(&state);
         let (before, after) = (self.applied, count(state.applied));
+        let ends = self.replica.offsets(|handle| handle.progress().high_watermark());
         self.machine.install(state, received)?;
+        self.replica.count_released(Event::SnapshotSkipped, &ends);
         if self.replica.is_over() {
             return Ok(());
         }

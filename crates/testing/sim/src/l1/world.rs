@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::census::Event;
 use super::client::{Client, is_ready};
-use super::cluster_env::ClusterEnv;
+use super::cluster_env::{ClusterEnv, Services};
 use super::host::Host;
 use super::mover::Mover;
 use super::nemesis::Nemesis;
@@ -21,7 +21,6 @@ use super::plan::Plan;
 use super::process::RunningShard;
 use super::run_context::RunContext;
 use crate::commands;
-use crate::l2::BrokerSimEnv;
 use crate::node::End;
 
 /// How long a healthy cluster may take to serve again.
@@ -43,21 +42,16 @@ impl World {
         let mut rng = Rng::seeded(seed ^ 0x11_5EED);
         let plan = Plan::draw(&mut rng);
         context.note(format_args!("seed {seed}: {plan:?}"));
-        Self::of(plan, rng, context, None)
+        Self::of(plan, rng, context, Services::None)
     }
 
     /// Creates a cluster from a plan.
-    pub(crate) fn of(
-        plan: Plan,
-        mut rng: Rng,
-        context: RunContext,
-        broker_env: Option<Arc<BrokerSimEnv>>,
-    ) -> Self {
+    pub(crate) fn of(plan: Plan, mut rng: Rng, context: RunContext, services: Services) -> Self {
         let (fatal, _) = Fatal::new();
         let tasks = TaskGroup::root("simulator", fatal);
         let net_rng = Rng::seeded(rng.next_u64());
         let net = Net::new(net_rng, plan.latency, context.clone(), tasks.clone());
-        let cluster_env = ClusterEnv::new(context, Arc::new(plan), net, tasks, broker_env);
+        let cluster_env = ClusterEnv::new(context, Arc::new(plan), net, tasks, services);
         let hosts = cluster_env
             .nodes()
             .map(|node| Host::new(node, cluster_env.clone(), Rng::seeded(rng.next_u64())));
@@ -75,6 +69,17 @@ impl World {
         }
     }
 
+    /// Gives the nodes, which have not started, the disks of another cluster at this instant.
+    pub(crate) fn copy_from(&self, original: &Self) {
+        self.cluster_env.replicas.copy_from(&original.cluster_env.replicas);
+        for shard in self.cluster_env.shards() {
+            self.cluster_env.lock(shard).copy_from(&original.cluster_env.lock(shard));
+        }
+        for (host, source) in self.hosts.iter().zip(original.hosts.iter()) {
+            host.copy_from(source);
+        }
+    }
+
     /// Starts all nodes.
     pub(crate) fn start(&self) {
         for host in self.hosts.iter() {
@@ -88,10 +93,14 @@ impl World {
         Box::pin(self.load()).await;
         self.recover("after the load").await;
         if self.cluster_env.plan.has_last_blackout {
-            self.cluster_env.context.count(Event::Blackout, format_args!("all nodes lose power"));
-            self.hosts.iter().for_each(|host| host.crash(End::PowerCut));
+            self.blackout();
             self.recover("after the last blackout").await;
         }
+    }
+
+    pub(crate) fn blackout(&self) {
+        self.cluster_env.context.count(Event::Blackout, format_args!("all nodes lose power"));
+        self.hosts.iter().for_each(|host| host.crash(End::PowerCut));
     }
 
     /// Initializes every shard with its members. In runs in which replicas move, the nodes
@@ -167,7 +176,7 @@ impl World {
     }
 
     /// Runs the clients while faults are injected.
-    async fn load(&mut self) {
+    pub(crate) async fn load(&mut self) {
         let stop = CancellationToken::new();
         self.hosts.iter().for_each(|host| host.set_calm(false));
         let draw = |rng: &mut Rng| Rng::seeded(rng.next_u64());

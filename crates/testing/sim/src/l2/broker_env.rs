@@ -28,8 +28,6 @@ use crate::l1::run_context::RunContext;
 
 /// The store. It is not among the topics of the plan, which producers and groups use.
 pub(super) const STORE: TopicId = TopicId::from_bytes([9; 16]);
-/// The start time of every run. Unit: milliseconds since 1970.
-const BEGIN_MS: i64 = 1_700_000_000_000;
 /// How often a wall clock advances.
 const WALL_TICK: Duration = Duration::from_millis(20);
 /// Maximum skew of a machine's clock. Unit: milliseconds.
@@ -122,7 +120,7 @@ impl BrokerSimEnv {
 
     /// The true time. Unit: milliseconds since 1970.
     pub(super) fn now_ms(&self) -> i64 {
-        now_ms(&self.context)
+        self.context.wall_ms()
     }
 
     pub(crate) fn retention_interval(&self) -> Duration {
@@ -249,11 +247,6 @@ impl BrokerSimEnv {
         image.coordinator_shards = shards;
         image
     }
-}
-
-/// The true time of a run. Unit: milliseconds since 1970.
-pub(super) fn now_ms(context: &RunContext) -> i64 {
-    BEGIN_MS + i64::try_from(context.now().as_millis()).expect("runs are short")
 }
 
 fn topics(plan: &Plan) -> impl Iterator<Item = (TopicId, &TopicPlan)> {

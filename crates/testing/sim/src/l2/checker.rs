@@ -15,7 +15,6 @@ use quipu_types::record::{Codec, ValidatedBatch};
 
 use self::groups::GroupState;
 pub(super) use self::groups::{CommitResponse, Stored};
-use super::broker_env::now_ms;
 use crate::l1::census::Event;
 use crate::l1::run_context::RunContext;
 
@@ -243,7 +242,7 @@ impl Checker {
         to: u64,
         kept: u64,
     ) -> Result<(), String> {
-        let now = now_ms(&self.context);
+        let now = self.context.wall_ms();
         let book = self.partition(partition);
         let from = std::mem::replace(&mut book.log_start, to);
         if to < from {

@@ -21,11 +21,10 @@ use super::producer::Publisher;
 use super::stream_client::StreamClient;
 use super::trouble::Trouble;
 use super::{controller, operator, receiver};
-use crate::l1::census::Event;
+use crate::l1::cluster_env::Services;
 use crate::l1::nemesis::Nemesis;
 use crate::l1::run_context::RunContext;
 use crate::l1::world::World as Cluster;
-use crate::node::End;
 
 /// Time limit for producers to complete all outstanding batches once the cluster is healthy.
 const SETTLES_WITHIN: Duration = Duration::from_secs(200);
@@ -52,8 +51,12 @@ impl World {
         context.note(format_args!("seed {seed}: {plan:?}"));
         let broker_env = BrokerSimEnv::new(plan.clone(), &mut rng, context.clone());
         let cluster_rng = Rng::seeded(rng.next_u64());
-        let cluster =
-            Cluster::of(plan.cluster, cluster_rng, context, Some(Arc::clone(&broker_env)));
+        let cluster = Cluster::of(
+            plan.cluster,
+            cluster_rng,
+            context,
+            Services::Broker(Arc::clone(&broker_env)),
+        );
         Self { cluster, broker_env, rng }
     }
 
@@ -90,9 +93,7 @@ impl World {
         }
         self.load(&calm).await;
         if self.broker_env.plan.cluster.has_last_blackout {
-            let context = &self.cluster.cluster_env.context;
-            context.count(Event::Blackout, format_args!("all nodes lose power"));
-            self.cluster.hosts.iter().for_each(|host| host.crash(End::PowerCut));
+            self.cluster.blackout();
         }
         self.everything_is_read().await;
         over.cancel();

@@ -42,6 +42,18 @@ impl Model {
         Outcome::Sealed { epoch: found.epoch(id.term), state: found.state() }
     }
 
+    pub(super) fn unseal(&mut self, partition: PartitionId, by: MoveId) -> Outcome {
+        let Some(found) = self.hosted(partition) else { return Outcome::UnknownPartition };
+        if found.ownership.stage == Stage::Sealed(by) {
+            found.ownership.stage = Stage::Open;
+        }
+        if found.ownership.is_open() {
+            Outcome::Opened { is_new: false }
+        } else {
+            Outcome::Misplaced
+        }
+    }
+
     /// The ownership of a partition, if it is hosted.
     pub(crate) fn ownership(&self, partition: PartitionId) -> Option<Ownership> {
         self.partitions.get(&partition).map(|found| found.ownership)

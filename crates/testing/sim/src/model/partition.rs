@@ -59,6 +59,10 @@ impl PartitionModel {
         self.log_start
     }
 
+    pub(super) fn last_batch(&self) -> Option<Bytes> {
+        self.batches.last().map(|(_, _, bytes)| bytes.clone())
+    }
+
     pub(super) fn kept_bytes(&self) -> u64 {
         self.batches
             .iter()
@@ -206,7 +210,10 @@ impl PartitionModel {
         let mut fields = &state[4..state.len() - 4];
         let producers = fields.get_u32();
         let [start, end, _, _, _] = std::array::from_fn(|_| fields.get_u64());
-        if self.high_watermark != end && start != end {
+        let is_behind = self.high_watermark < end && start != end;
+        // After a cancellation, the copy may have followed its source beyond the seal.
+        let is_ahead = self.high_watermark > end || self.log_start > start;
+        if is_behind || is_ahead {
             return Outcome::Misplaced;
         }
         self.high_watermark = end;
@@ -217,7 +224,10 @@ impl PartitionModel {
             if kind == 1 {
                 self.queues = Queues::decode(&section, log).expect("a model returned this state");
             } else if kind == 5 {
-                self.archive = Section::decode(&section).expect("a model returned this state");
+                let archive = Section::decode(&section).expect("a model returned this state");
+                if archive.version() >= self.archive.version() {
+                    self.archive = archive;
+                }
             } else {
                 let slots = (0..length / 12).map(|_| (section.get_u32(), section.get_u64()));
                 self.slots = slots.collect();
@@ -290,6 +300,10 @@ impl PartitionModel {
         })?;
 
         let local_start = handle.local_start();
+        check(local_start <= self.archive.end().max(found.log_start()), || {
+            format!("partition {id} has released unarchived records below {local_start}")
+        })?;
+
         let mut expected = self.batches.iter().filter(|(_, end, _)| *end > local_start.get());
         let mut next = local_start;
         while next < found.high_watermark() {
@@ -321,7 +335,7 @@ impl PartitionModel {
 
 /// A replica erases the records below the log start at a time of its choice. This decodes the
 /// batches, so that it shares no mistake with the code that erases or compares them.
-fn is_same_batch(stored: &Bytes, expected: &Bytes, log_start: Offset) -> bool {
+pub(crate) fn is_same_batch(stored: &Bytes, expected: &Bytes, log_start: Offset) -> bool {
     if stored == expected {
         return true;
     }

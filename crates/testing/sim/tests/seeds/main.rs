@@ -2,6 +2,7 @@
 //! a few seeds of each layer. The long set runs the wide seed ranges and the tests of
 //! the simulator itself. Those have fixed seeds, because they measure what a range of seeds finds.
 
+mod archive;
 mod found;
 mod l0;
 mod l1;

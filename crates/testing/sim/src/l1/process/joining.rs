@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_archive::Archiver;
 use quipu_consensus::{ChangeMembersError, FormerVoters, InitializeError, RaftGroup};
-use quipu_hosting::Hosting;
+use quipu_hosting::{Hosting, HostingEnv};
 use quipu_metadata::{Images, Metadata, MetadataError, NodeRegistration, sim};
 use quipu_node::{Node, NodeEnv};
-use quipu_runtime::{Deadline, OnExit};
+use quipu_runtime::{Deadline, OnExit, Rng};
 use quipu_shard::Shards;
 use quipu_types::{Incarnation, LevelRange, NodeId, ReplicaId, ShardId, StartHistory, StartId};
 
 use super::opener::Opener;
-use super::{Process, RunningShard};
+use super::{Archiving, Process, RunningShard};
+use crate::archive::ArchiveSimEnv;
 use crate::l1::census::Event;
 use crate::l1::cluster_env::ClusterEnv;
 use crate::l1::durable::Durable;
@@ -69,6 +71,11 @@ impl Process {
     }
 
     async fn join_alive(self: &Arc<Self>, durable: &Arc<Mutex<Durable>>) -> Step {
+        let archive_env = self.cluster_env.archive_env();
+        if let Some(env) = archive_env {
+            self.tasks.spawn("wall clock", OnExit::Log, env.clone().run_clock(self.clock.clone()));
+        }
+
         let images = self.open_metadata().await?;
         sim::check_requests(&self.consensus, images.clone());
         self.tasks.spawn("images", OnExit::Log, self.show(images.clone()));
@@ -90,13 +97,36 @@ impl Process {
             consensus,
             shards: Shards::new(),
             noted_time: None,
-            bucket: None,
-            archive_cache_bytes: 16 << 20,
+            bucket: archive_env.map(|env| env.connect(&self.life)),
+            archive_cache_bytes: archive_env.map_or(0, |env| env.plan.cache_bytes),
             clock,
             tasks: self.tasks.clone(),
         });
-        Hosting::start_moving(&node, Arc::new(opener));
+        match archive_env {
+            Some(env) => self.start_archiving(env, node, opener),
+            None => Hosting::start_moving(&node, Arc::new(opener)),
+        }
         Ok(())
+    }
+
+    /// Starts the archiver, and all tasks of hosting.
+    fn start_archiving(&self, env: &ArchiveSimEnv, node: Arc<Node>, opener: Opener) {
+        let archiver = Archiver::start(&node, env.archiver_env(Rng::seeded(self.draw())));
+        let hosting_env = HostingEnv {
+            opener: Arc::new(opener),
+            archiver: Arc::clone(&archiver),
+            retention_interval: env.plan.check_interval,
+            scrub_interval: Duration::ZERO,
+            duties: Vec::new(),
+        };
+
+        drop(Hosting::start(&node, hosting_env));
+        let _ = self.archiving.set(Archiving { node, archiver });
+    }
+
+    /// `None` if the node has no archive, or has not registered yet.
+    pub(crate) fn archiving(&self) -> Option<Archiving> {
+        self.archiving.get().cloned()
     }
 
     async fn open_metadata(&self) -> Step<Images> {
@@ -138,7 +168,7 @@ impl Process {
             rack: String::new(),
             version: String::new(),
             levels: LevelRange::OWN,
-            has_archive: false,
+            has_archive: self.cluster_env.archive_env().is_some(),
         };
         loop {
             let deadline = Deadline::after(&self.clock, REGISTER_WAIT);
