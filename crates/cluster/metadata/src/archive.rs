@@ -5,8 +5,10 @@ use std::sync::Arc;
 use quipu_types::ArchiveId;
 use serde::{Deserialize, Serialize};
 
-/// Older tokens are forgotten, so the controller must delete them from the bucket first.
-const TOKENS_MAX: usize = 16;
+/// Older tokens are forgotten, so the controller must delete them from the bucket first. A write
+/// that arrives after its token is forgotten stops all sweeps until a claim. So this many check
+/// intervals must outlast a paused controller and a stalled mount: 21 hours by default.
+const TOKENS_MAX: usize = 256;
 
 /// The cluster's archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

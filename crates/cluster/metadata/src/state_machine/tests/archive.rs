@@ -80,14 +80,14 @@ fn the_archive_keeps_its_first_id_and_until_a_recovery_its_newest_tokens() {
     let mut state = formed(1);
     let id = ArchiveId::from_bytes([1; 16]);
     let mut changes = vec![ArchiveChange::Create(id), ArchiveChange::Establish];
-    changes.extend((0..20).chain([19]).map(ArchiveChange::AddToken));
+    changes.extend((0..260).chain([259]).map(ArchiveChange::AddToken));
     changes.push(ArchiveChange::Create(ArchiveId::from_bytes([2; 16])));
     for change in changes {
         let command = Command::decode(&Command::ChangeArchive(change).encode()).unwrap();
         run(&mut state, command).unwrap();
     }
 
-    let mut expected = ArchiveRecord { id, tokens: (4..20).collect(), is_established: true };
+    let mut expected = ArchiveRecord { id, tokens: (4..260).collect(), is_established: true };
     assert_eq!(state.image.archive.as_deref(), Some(&expected));
 
     let survivors = vec![NodeId::new(1)];
