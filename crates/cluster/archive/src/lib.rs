@@ -2,8 +2,9 @@
 //! `quipu-hosting` releases the local segments.
 //!
 //! - Must not know: S3, sockets, permissions, how shards are opened.
-//! - Tasks: `archive-schedule`, `archive-tokens` and `archive-deleted-topics`, one per node. They
-//!   sleep while the archive is not in use. The first starts each partition's uploads and sweeps.
+//! - Tasks: `archive-schedule`, `archive-tokens`, `archive-deleted-topics` and `archive-damage`, one
+//!   per node. They sleep while the archive is not in use. The first starts each partition's
+//!   uploads and sweeps.
 //! - Architecture invariants: an object is stored before a section names it; no name is written
 //!   twice; only the copy of a partition that the image names changes its section; an object is
 //!   deleted only if no section can name it again, and no other cluster's token exists.

@@ -34,6 +34,7 @@ impl Archiver {
         node.tasks.spawn("archive-schedule", OnExit::StopNode, this().run_partitions());
         node.tasks.spawn("archive-tokens", OnExit::StopNode, this().run_tokens());
         node.tasks.spawn("archive-deleted-topics", OnExit::StopNode, this().run_deleted_topics());
+        node.tasks.spawn("archive-damage", OnExit::StopNode, this().run_damage_checks());
         archiver
     }
 
@@ -96,6 +97,14 @@ impl Archiver {
                 result = Box::pin(self.sweep_deleted_topics()).await;
             }
             self.finish("sweep deleted topics", None, &self.topic_sweeps, &result);
+            tokio::time::sleep(self.check_interval).await;
+        }
+    }
+
+    async fn run_damage_checks(self: Arc<Self>) {
+        loop {
+            self.wait_until_in_use().await;
+            self.node.loader.recheck_damage().await;
             tokio::time::sleep(self.check_interval).await;
         }
     }

@@ -180,6 +180,23 @@ impl Loader {
         damaged.dedup();
         damaged
     }
+
+    /// Loads the damaged pieces again, up to the first that still fails. An object that was put
+    /// back would otherwise be reported until a reader needs the same piece from this node.
+    pub async fn recheck_damage(&self) {
+        let reader = Reader::random("recheck");
+        for miss in self.damaged_pieces() {
+            if self.load(miss, &reader).wait().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn damaged_pieces(&self) -> Vec<Miss> {
+        let state = self.0.state.lock();
+        let damaged = state.failures.values().filter(|failure| failure.is_damage());
+        damaged.map(|failure| failure.miss.clone()).collect()
+    }
 }
 
 impl fmt::Debug for Loader {

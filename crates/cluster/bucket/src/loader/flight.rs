@@ -40,7 +40,9 @@ pub(super) struct Flight {
 pub(super) struct Failure {
     error: ArchiveError,
     at: Duration,
-    miss: Miss,
+    pub(super) miss: Miss,
+    /// Set if any attempt has found damage. A later outage does not show that it was repaired.
+    damaged_url: Option<String>,
 }
 
 struct Task {
@@ -75,10 +77,13 @@ impl Failure {
         (now < self.at + FAILURE_AGE_MAX).then(|| self.error.clone())
     }
 
+    pub(super) fn is_damage(&self) -> bool {
+        self.damaged_url.is_some() && self.miss.is_current()
+    }
+
     pub(super) fn damaged_url(&self, owner: &PartitionHandle) -> Option<&str> {
-        let ArchiveError::Damaged { url, .. } = &self.error else { return None };
-        let is_needed = self.miss.is_from(owner) && self.miss.is_current();
-        is_needed.then_some(url.as_str())
+        let is_needed = self.is_damage() && self.miss.is_from(owner);
+        self.damaged_url.as_deref().filter(|_| is_needed)
     }
 }
 
@@ -91,8 +96,15 @@ impl State {
         (self.spare_bytes(now) / RUN_PARTS).min(RUN_BYTES_MAX)
     }
 
-    fn record_failure(&mut self, key: PieceKey, failure: Failure) {
-        self.failures.insert(key, failure);
+    fn record_failure(&mut self, miss: Miss, error: ArchiveError, at: Duration) {
+        let key = miss.key();
+        let previous = self.failures.remove(&key);
+        let damaged_url = match &error {
+            ArchiveError::Damaged { url, .. } => Some(url.clone()),
+            ArchiveError::Unavailable { .. } => previous.and_then(|failure| failure.damaged_url),
+        };
+
+        self.failures.insert(key, Failure { error, at, miss, damaged_url });
         if self.failures.len() > FAILURES_MAX {
             let oldest = self.failures.iter().min_by_key(|(_, failure)| failure.at);
             let oldest = oldest.map_or(key, |(key, _)| *key);
@@ -257,8 +269,7 @@ impl Task {
                 if let Some(suppressed) = state.warnings.admit(&self.loader.0.clock) {
                     tracing::warn!(%error, suppressed, "a read of the archive failed");
                 }
-                let failure = Failure { error: error.clone(), at: now, miss: self.miss.unpinned() };
-                state.record_failure(self.miss.key(), failure);
+                state.record_failure(self.miss.unpinned(), error.clone(), now);
             }
         }
     }

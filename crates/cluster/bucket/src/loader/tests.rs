@@ -197,6 +197,24 @@ async fn a_damaged_object_is_reported_with_its_url_until_it_is_restored() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_report_of_damage_outlasts_an_outage_and_ends_without_a_reader() {
+    let twins = plain_twins(0);
+    let objects = twins.bucket.objects();
+    let name = twins.object_at(40);
+    twins.bucket.remove(&name);
+    read_at(&twins, &Reader::random("a"), 40).await.unwrap_err();
+
+    twins.bucket.set_failure(Some(BucketErrorKind::Unavailable));
+    twins.loader.recheck_damage().await;
+    assert_eq!(twins.loader.damaged(|_| Some(twins.cold())).len(), 1);
+
+    twins.bucket.set_failure(None);
+    twins.bucket.insert(&name, objects[&name].clone());
+    twins.loader.recheck_damage().await;
+    assert!(twins.loader.damaged(|_| Some(twins.cold())).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_object_that_is_swept_during_its_load_is_not_damaged() {
     let mut twins = plain_twins(LARGE_CACHE);
     let load = twins.loader.load(miss_at(&twins, 40), &Reader::random("a"));
