@@ -33,7 +33,7 @@ RATE = "[$__rate_interval]"
 # Server-side errors: those that the client did not cause.
 FAULTS = (
     "INTERNAL|DATA_CORRUPT|STORAGE_FULL|OVERLOADED|NOT_ENOUGH_REPLICAS|DEADLINE_EXCEEDED"
-    "|LEADERSHIP_LOST|CONTROLLER_UNAVAILABLE"
+    "|LEADERSHIP_LOST|CONTROLLER_UNAVAILABLE|ARCHIVE_UNAVAILABLE"
 )
 FAULTY = f'{NODE},error=~"{FAULTS}"'
 
@@ -473,6 +473,25 @@ STORAGE = Dashboard(
                                                    "{{instance}}")],
                   "Replicas of a node that lost its journal, that are not rebuilt yet.",
                   runbooks=["NodeRebuilding"]),
+        ]),
+        Row("Archive", [
+            graph("Archived", [Query(f"sum(quipu_archive_bytes{{{CLUSTER}}})", "archived")],
+                  "Bytes that the partitions have in the archive.", "bytes"),
+            graph("Not yet archived", [
+                Query(f"sum by (instance) (quipu_archive_pending_bytes{{{NODE}}})", "{{instance}}"),
+            ], "Bytes that each leader has yet to upload. Up to 32 MiB per partition is normal.", "bytes",
+                  runbooks=["ArchiveStalled"]),
+            graph("Problems of the archive", [Query(f"sum by (kind) (quipu_archive_problem{{{NODE}}})", "{{kind}}")],
+                  "Nodes that report each problem.", runbooks=["ArchiveStalled", "ArchiveDamaged", "ArchiveConflict"]),
+            graph("Requests to the bucket", [
+                Query(rate("quipu_archive_requests_total", NODE, "kind, result"), "{{kind}}, {{result}}"),
+            ], "Empty if the cluster has no archive.", "ops"),
+            graph("Latency of the bucket, p99", [
+                Query(quantile(0.99, "quipu_archive_request_seconds", NODE, "kind"), "{{kind}}"),
+            ], "Duration of a request, including the transfer.", "s"),
+            graph("Misses of the archive's cache", [
+                Query(rate("quipu_archive_cache_misses_total", NODE, "instance"), "{{instance}}"),
+            ], "Reads per second that wait for the bucket. archive.cache-bytes sets the size of the cache.", "ops"),
         ]),
         Row("Backups", [
             graph("Age of the last backup", [

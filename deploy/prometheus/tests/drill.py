@@ -3,6 +3,7 @@ Alertmanager configuration within its window, and be resolved there after the fa
 
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Callable, NamedTuple
 
 import yaml
@@ -89,6 +90,8 @@ def sequences(lab):
         [killed("outbox"), *database_faults(parts.sql)],
         [worker],
         [backups],
+        # The stopped node is back before the outage ends. The other two faults need stable leaders.
+        [archive_outage(lab), archive_damage(lab), archive_conflict(lab)],
     ]
 
 
@@ -111,6 +114,38 @@ def service_fault(lab):
         alert("ConsumerLagHigh", "warning", 60 + 300, group="orders-mail", source="service"),
         alert("PublishErrorRate", "warning", 120 + 300, service="orders-service"),
     ])
+
+
+def archive_outage(lab):
+    archive = lab.cluster.archive
+    hidden = archive.with_suffix(".hidden")
+    return Fault("the archive is not mounted", lambda: archive.rename(hidden), lambda: hidden.rename(archive),
+                 [alert("ArchiveStalled", "warning", 10 + 300)])
+
+
+def archive_damage(lab):
+    intact = {}
+
+    def inject():
+        for path in lab.cluster.archive.rglob("*.log"):
+            intact[path] = path.read_bytes()
+            path.write_bytes(b"")
+        with suppress(RuntimeError):
+            lab.run("archive", "verify", "deeds")
+
+    def repair():
+        for path, content in intact.items():
+            path.write_bytes(content)
+        lab.run("archive", "verify", "deeds", "--thorough")
+
+    return Fault("an archived object is truncated", inject, repair, [alert("ArchiveDamaged", "critical", 60)])
+
+
+def archive_conflict(lab):
+    (owner,) = lab.cluster.archive.glob("*/owner")
+    token = owner / "0123456789abcdef"
+    return Fault("another cluster uses the archive", token.touch, lambda: lab.run("archive", "claim", "--yes"),
+                 [alert("ArchiveConflict", "warning", 5 + 60)])
 
 
 def database_faults(sql):

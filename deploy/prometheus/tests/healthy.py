@@ -12,6 +12,7 @@ AT_WORK = {
     "the saga worker": "increase(quipu_workflow_step_seconds_count[2m])",
     "the service": 'increase(event_consumed_total{workload="orders"}[2m])',
     "the backup job": "quipu_backup_last_success_timestamp_seconds",
+    "the archive": "quipu_archive_bytes",
 }
 
 

@@ -2,7 +2,8 @@
 temporary directory.
 
 The workload: a steady load on court.case.filed with a group that keeps up; a service that publishes
-orders and mails their customers (crates/testing/testkit/src/bin/orders-service.rs); and components.py.
+orders and mails their customers (crates/testing/testkit/src/bin/orders-service.rs); components.py;
+and an archived record in deeds.
 
 Unless the lab must stay healthy, it also has what the other panels need: a group that read part of fees
 and left, which gives a constant lag; manually deleted records in audit, and a group that read the rest;
@@ -34,9 +35,15 @@ DEPLOY = HERE.parent
 RULES = DEPLOY.parent / "helm/quipu/files/rules.yaml"
 
 
-class HttpCluster(Cluster):
+class LabCluster(Cluster):
     def reserve_listeners(self):
         return super().reserve_listeners() | {"http": self.reserve_address()}
+
+    def start_nodes(self):
+        self.archive = self.home / "archive"
+        self.archive.mkdir()
+        self.settings.append(f"archive.url={self.archive}")
+        super().start_nodes()
 
 
 class Lab:
@@ -101,12 +108,12 @@ class Lab:
         return [listeners[port] for listeners in self.cluster.listeners.values()]
 
     def _cluster(self):
-        cluster = HttpCluster(secure=True)
+        cluster = LabCluster(secure=True)
         cluster.settings = ["storage.min-free=64MiB", "journal.file-bytes=16MiB", "canary.interval=1s",
                             "cluster.shards-per-node=1"]
         if not self.is_healthy:
-            # The checkpoint panels must have data within a minute.
-            cluster.settings.append("storage.checkpoint-interval=5s")
+            # The panels of checkpoints and of the archive must have data within a minute.
+            cluster.settings += ["storage.checkpoint-interval=5s", "archive.check-interval=5s"]
         self.cluster = self.resources.enter_context(cluster)
         self.dir = cluster.home
         self.environment = cluster.environment
@@ -118,8 +125,10 @@ class Lab:
     def _load(self):
         for topic, partitions, *settings in [
             ("court.case.filed", 6), ("fees", 3, "--config", "retention-time=30d"), ("orders", 3), ("audit", 1),
+            ("deeds", 1, "--config", "archive=on", "--config", "segment-time=10s"),
         ]:
             self.run("topic", "create", topic, "--partitions", partitions, *settings)
+        self.run("pub", "deeds", "first")
         self.start(["quipu", "bench", "--topic", "court.case.filed", "--rate", 10, "--record-bytes", "256B",
                     "--warmup", "0s", "--duration", "24h"], "load.log")
         self.start(["quipu", "sub", "court.case.filed", "--group", "docket", "-o", "raw"], "docket.log", subprocess.DEVNULL)

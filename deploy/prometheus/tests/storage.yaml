@@ -260,3 +260,88 @@ tests:
       - alertname: NodeRebuilding
         eval_time: 25m
         exp_alerts: []
+
+  - name: 'ArchiveStalled: a lasting failure, but not a short one, and not for another problem'
+    interval: 1m
+    input_series:
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-1",kind="stalled"}'
+        values: '1x10 0x10'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-2",kind="stalled"}'
+        values: '0x3 1x3 0x13'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-3",kind="conflict"}'
+        values: '1x20'
+    alert_rule_test:
+      - alertname: ArchiveStalled
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: ArchiveStalled
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: a
+              instance: quipu-1
+            exp_annotations:
+              summary: 'Archiving is stalled on node quipu-1'
+              description: 'Uploads, releases or deletions have failed on node quipu-1 for five minutes, so its disk may fill. quipu doctor shows the cause.'
+              runbook_url: https://quipu.example/docs/runbooks/ArchiveStalled.md
+      - alertname: ArchiveStalled
+        eval_time: 12m
+        exp_alerts: []
+
+  - name: 'ArchiveDamaged: one alert for all nodes, and not for another problem'
+    interval: 1m
+    input_series:
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-1",kind="damaged"}'
+        values: '1x10 0x10'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-2",kind="damaged"}'
+        values: '1x10 0x10'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-3",kind="stalled"}'
+        values: '1x20'
+    alert_rule_test:
+      - alertname: ArchiveDamaged
+        eval_time: 0m
+        exp_alerts: []
+      - alertname: ArchiveDamaged
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: critical
+              cluster: a
+            exp_annotations:
+              summary: 'The archive has a missing or damaged object'
+              description: 'Events that have left the disks cannot be read without it. quipu archive verify --thorough lists the objects.'
+              runbook_url: https://quipu.example/docs/runbooks/ArchiveDamaged.md
+      - alertname: ArchiveDamaged
+        eval_time: 12m
+        exp_alerts: []
+
+  - name: 'ArchiveConflict: one alert for all nodes, and not for another problem'
+    interval: 1m
+    input_series:
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-1",kind="conflict"}'
+        values: '1x10 0x10'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-2",kind="conflict"}'
+        values: '1x10 0x10'
+      - series: 'quipu_archive_problem{cluster="a",job="quipu",instance="quipu-3",kind="stalled"}'
+        values: '1x20'
+    alert_rule_test:
+      - alertname: ArchiveConflict
+        eval_time: 0m
+        exp_alerts: []
+      - alertname: ArchiveConflict
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: a
+            exp_annotations:
+              summary: 'Another cluster may be using the archive'
+              description: 'The archive has an unknown owner token, so nothing is deleted from it, and erasures wait. Stop any copy of this cluster.'
+              runbook_url: https://quipu.example/docs/runbooks/ArchiveConflict.md
+      - alertname: ArchiveConflict
+        eval_time: 12m
+        exp_alerts: []

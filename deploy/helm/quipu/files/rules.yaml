@@ -658,6 +658,7 @@ groups:
           runbook_url: https://quipu.example/docs/runbooks/DiskLow.md
 
       # Only when the disk is more than half full, so that an hour of bulk loading does not fire it.
+      # Archived segments count as free space, unless the node cannot reach the archive to release them.
       - alert: DiskFillsSoon
         expr: |-
           predict_linear(quipu_disk_free_bytes[1h], 4 * 3600) < 0
@@ -688,7 +689,7 @@ groups:
 
       - record: cluster_api:quipu_requests_faults:ratio_rate5m
         expr: |-
-          sum by (cluster, api) (rate(quipu_requests_total{error=~"INTERNAL|DATA_CORRUPT|STORAGE_FULL|OVERLOADED|NOT_ENOUGH_REPLICAS|DEADLINE_EXCEEDED|LEADERSHIP_LOST|CONTROLLER_UNAVAILABLE"}[5m]))
+          sum by (cluster, api) (rate(quipu_requests_total{error=~"INTERNAL|DATA_CORRUPT|STORAGE_FULL|OVERLOADED|NOT_ENOUGH_REPLICAS|DEADLINE_EXCEEDED|LEADERSHIP_LOST|CONTROLLER_UNAVAILABLE|ARCHIVE_UNAVAILABLE"}[5m]))
           /
           (sum by (cluster, api) (rate(quipu_requests_total[5m])) > 0)
 
@@ -733,6 +734,39 @@ groups:
           summary: 'Node {{ $labels.instance }} is being rebuilt'
           description: 'Node {{ $labels.instance }} lost its journal, and {{ $value | humanize }} of its replicas remain to be rebuilt.'
           runbook_url: https://quipu.example/docs/runbooks/NodeRebuilding.md
+
+      - alert: ArchiveStalled
+        expr: max by (cluster, instance) (quipu_archive_problem{kind="stalled"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Archiving is stalled on node {{ $labels.instance }}'
+          description: 'Uploads, releases or deletions have failed on node {{ $labels.instance }} for five minutes, so its disk may fill. quipu doctor shows the cause.'
+          runbook_url: https://quipu.example/docs/runbooks/ArchiveStalled.md
+
+      - alert: ArchiveDamaged
+        expr: max by (cluster) (quipu_archive_problem{kind="damaged"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+          component: quipu
+        annotations:
+          summary: 'The archive has a missing or damaged object'
+          description: 'Events that have left the disks cannot be read without it. quipu archive verify --thorough lists the objects.'
+          runbook_url: https://quipu.example/docs/runbooks/ArchiveDamaged.md
+
+      - alert: ArchiveConflict
+        expr: max by (cluster) (quipu_archive_problem{kind="conflict"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Another cluster may be using the archive'
+          description: 'The archive has an unknown owner token, so nothing is deleted from it, and erasures wait. Stop any copy of this cluster.'
+          runbook_url: https://quipu.example/docs/runbooks/ArchiveConflict.md
 
   # For nodes with TLS and authentication. Otherwise these series do not exist.
   - name: quipu.security
