@@ -1,8 +1,8 @@
 //! A seeded cluster of L1 with archived topics.
 //!
-//! It has L1's faults, replica moves and model, and the real metadata group. Each node also runs the
-//! real archiver, loader, release, retention and partition moves. Requests to the `bucket` fail,
-//! stall, take effect after their caller has given up or crashed, and repeat.
+//! It has L1's faults, replica moves and model, and the real metadata group. Each node also runs
+//! the real archiver, loader, release, retention and partition moves. Requests to the `bucket`
+//! fail, stall, take effect after their caller has given up or crashed, and repeat.
 //!
 //! - `checker` checks these properties at each command, deletion and read:
 //!   - Every named object above the log start exists, and has the batches of the log.
