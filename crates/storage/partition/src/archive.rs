@@ -28,3 +28,5 @@ pub use quipu_segment::object::{
 pub use section::{ArchiveRefused, ErasureProgress, Location, Section, SectionError};
 pub use shared::ArchiveHold;
 pub(crate) use shared::SharedArchive;
+
+pub use crate::error::ArchiveError;
