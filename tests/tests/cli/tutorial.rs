@@ -57,14 +57,15 @@ impl Reader {
     }
 
     /// Runs a command and compares its output. A command that inspects the cluster right after a
-    /// node has died or returned is retried, because elections and connections take time.
+    /// node has died or returned is retried, because elections and connections take time. So is
+    /// the description of a topic, because uploads do too.
     async fn follow(&mut self, shown: &Shown) -> Result<()> {
         let command = shown.command.split('#').next().unwrap_or_default().trim();
         if command.starts_with("quipu dev") {
             return self.start_node(command).await;
         }
         let reader = &*self;
-        if command == "quipu cluster health" {
+        if command == "quipu cluster health" || command.starts_with("quipu topic describe") {
             let look = async || reader.compare(shown).await;
             return quipu_testkit::until("the cluster to be as shown", WAIT, look).await;
         }
@@ -157,6 +158,12 @@ async fn the_tutorial_does_what_it_says() -> Result<()> {
 async fn the_page_on_queues_and_delays_does_what_it_says() -> Result<()> {
     follow("docs/how-to/queues.md", Some("## Try it\n"), 8).await?;
     follow("docs/how-to/queues.md", Some("## Delay events\n"), 8).await
+}
+
+#[tokio::test]
+#[ignore = "long: waits until a segment is sealed by its age"]
+async fn the_page_on_the_archive_does_what_it_says() -> Result<()> {
+    follow("docs/how-to/archive.md", Some("## Try it\n"), 7).await
 }
 
 #[tokio::test]
