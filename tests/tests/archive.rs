@@ -11,6 +11,7 @@ mod owners;
 mod readers;
 mod reminders;
 mod replicas;
+mod reports;
 mod restore;
 pub(crate) mod rig;
 mod small_disks;
