@@ -1,10 +1,11 @@
 //! What `quipu doctor` and the console report about an archive.
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::NewTopic;
 use quipu_testkit::until;
 
 use super::history::TOPIC;
-use super::rig::{Rig, WAIT};
+use super::rig::{Rig, WAIT, archived};
 use crate::cli::operator::Operator;
 use crate::http::curl::Curl;
 
@@ -40,16 +41,20 @@ async fn the_console_shows_where_the_records_are_also_after_uploads_are_turned_o
     if quipu_testkit::skips_without("curl") {
         return Ok(());
     }
-    let rig = Rig::with_topic(1, &[]).await?;
+    let rig = Rig::start(&[]).await?;
+    rig.client.admin().create_topic(archived(NewTopic::new(TOPIC).partitions(1))).await?;
     rig.extend(0..2).await?;
     rig.configure("archive", "off").await?;
     rig.fill(TOPIC, 2..3).await?;
 
     let curl = Curl::new(rig.cluster.http_url(1));
-    let page = curl.get(&format!("/topics/{TOPIC}/partitions")).await?.is(200, "")?.body;
-    for (label, kibibytes) in [("Local", 16), ("Archived", 32), ("Unarchived", 16)] {
-        let figure = format!(r#">{label}</div><div class="value">{kibibytes}."#);
-        ensure!(page.contains(&figure), "{figure} is not in {page}");
-    }
-    Ok(())
+    until("the figures", WAIT, async || {
+        let page = curl.get(&format!("/topics/{TOPIC}/partitions")).await?.is(200, "")?.body;
+        for (label, kibibytes) in [("Local", 16), ("Archived", 32), ("Unarchived", 16)] {
+            let figure = format!(r#">{label}</div><div class="value">{kibibytes}."#);
+            ensure!(page.contains(&figure), "{figure} is not in {page}");
+        }
+        Ok(())
+    })
+    .await
 }
