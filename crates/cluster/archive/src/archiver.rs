@@ -15,7 +15,7 @@ use quipu_shard::{HostedPartition, Shard, Stage};
 use quipu_types::{Offset, PartitionId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::state::{Attempts, PartitionState};
 use crate::tokens::Observations;
 
@@ -159,7 +159,7 @@ impl Archiver {
 
     pub(crate) async fn confirm_image(&self) -> Result<()> {
         let is_confirmed = self.node.confirm_image(self.node.commit_deadline()).await;
-        if is_confirmed { Ok(()) } else { Err(ArchiveError::Unconfirmed) }
+        if is_confirmed { Ok(()) } else { Err(ArchiverError::Unconfirmed) }
     }
 
     pub(crate) fn late_write_grace(&self) -> Duration {

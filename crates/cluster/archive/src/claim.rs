@@ -8,7 +8,7 @@ use quipu_types::{ArchiveId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::archiver::Archiver;
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::folder::Root;
 use crate::sweep::Garbage;
 use crate::tokens::Tokens;
@@ -50,11 +50,11 @@ impl Archiver {
         }
 
         self.confirm_image().await?;
-        let record = self.node.image().archive.clone().ok_or(ArchiveError::NotCreated)?;
+        let record = self.node.image().archive.clone().ok_or(ArchiverError::NotCreated)?;
         let root = Root { bucket, id: record.id };
         let may_be_empty = accepts_unmarked || !record.is_established;
         let listed = match root.list_tokens().await {
-            Err(ArchiveError::WrongLocation { .. }) if may_be_empty => Tokens::new(),
+            Err(ArchiverError::WrongLocation { .. }) if may_be_empty => Tokens::new(),
             result => result?,
         };
         root.settle_tokens(&record.tokens, &listed).await?;
@@ -116,10 +116,10 @@ impl Archiver {
     pub(crate) async fn delete(&self, root: &Root, paths: &[String]) -> Result<()> {
         let wait = self.observations.lock().wait_before_deleting(self.now(), self.check_interval);
         if !self.unknown_tokens(root).await?.is_empty() {
-            return Err(ArchiveError::Conflict { url: root.owner_url() });
+            return Err(ArchiverError::Conflict { url: root.owner_url() });
         }
         if !wait.is_zero() {
-            return Err(ArchiveError::Observing { wait });
+            return Err(ArchiverError::Observing { wait });
         }
 
         quipu_failpoint::hold("archive.delete.before");
@@ -143,13 +143,13 @@ impl Archiver {
     /// Makes this cluster the only owner of the archive. Returns how many tokens it has removed.
     ///
     /// # Errors
-    /// As [`Self::claim_plan`], or [`ArchiveError::StillRenewed`].
+    /// As [`Self::claim_plan`], or [`ArchiverError::StillRenewed`].
     pub async fn claim(&self) -> Result<usize> {
         let root = Root::of(&self.node)?;
         let unknown = self.tokens_to_claim(&root).await?.unwrap_or_default();
         let wait = self.observations.lock().wait_before_claiming(self.now(), self.check_interval);
         if !unknown.is_empty() && !wait.is_zero() {
-            return Err(ArchiveError::StillRenewed { wait });
+            return Err(ArchiverError::StillRenewed { wait });
         }
 
         // The cluster's own token comes first, so that the folder is never empty.
@@ -162,7 +162,7 @@ impl Archiver {
     /// `None` if the location has no token at all.
     async fn tokens_to_claim(&self, root: &Root) -> Result<Option<Tokens>> {
         match self.unknown_tokens(root).await {
-            Err(ArchiveError::WrongLocation { .. }) => Ok(None),
+            Err(ArchiverError::WrongLocation { .. }) => Ok(None),
             result => result.map(Some),
         }
     }

@@ -17,7 +17,7 @@ use quipu_types::record::{Record, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
 
 use crate::archiver::{Archiver, Led};
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::owned::Owned;
 use crate::sweep::HeldObjects;
 
@@ -135,7 +135,7 @@ impl Archiver {
 fn check_not_copied(led: &Led) -> Result<()> {
     if led.hosted.handle.is_copied() {
         let cause = "a backup or another replica is copying it".to_owned();
-        return Err(ArchiveError::Replica { cause });
+        return Err(ArchiverError::Replica { cause });
     }
     Ok(())
 }

@@ -11,11 +11,11 @@ use quipu_runtime::JobLost;
 use quipu_shard::ControlError;
 use quipu_types::OperationError;
 
-pub(crate) type Result<T> = std::result::Result<T, ArchiveError>;
+pub(crate) type Result<T> = std::result::Result<T, ArchiverError>;
 
 /// Why work on the archive failed. All of it is safe to repeat.
 #[derive(Clone, Debug, thiserror::Error, OperationError)]
-pub enum ArchiveError {
+pub enum ArchiverError {
     #[error(transparent)]
     Route(#[from] RouteError),
     #[error(transparent)]
@@ -84,14 +84,14 @@ pub enum ArchiveError {
     StillRenewed { wait: Duration },
 }
 
-impl ArchiveError {
+impl ArchiverError {
     /// Whether it also occurs in a healthy cluster: after an election, a move or the first use.
     pub(crate) const fn is_routine(&self) -> bool {
         matches!(self, Self::Route(_) | Self::Control(_) | Self::Refused(_) | Self::NotCreated)
     }
 }
 
-impl From<ReadError> for ArchiveError {
+impl From<ReadError> for ArchiverError {
     fn from(error: ReadError) -> Self {
         if let ReadError::Archive(error) = error {
             return Self::Load(error);

@@ -10,7 +10,7 @@ use quipu_partition::archive::{self, Catalog, Entry, ObjectName, Section, verify
 use quipu_runtime::run_blocking;
 use quipu_types::{ArchiveId, PartitionId};
 
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 
 /// How many deletions or size checks of one job are in flight.
 pub(crate) const REQUESTS_MAX: usize = 16;
@@ -27,7 +27,7 @@ impl Root {
         let bucket = node.bucket.clone().ok_or_else(BucketError::no_location)?;
         let image = node.image();
         let record = image.archive.as_ref().filter(|record| record.is_established);
-        let id = record.ok_or(ArchiveError::NotCreated)?.id;
+        let id = record.ok_or(ArchiverError::NotCreated)?.id;
         Ok(Self { bucket, id })
     }
 
@@ -117,7 +117,7 @@ impl Folder {
         }
     }
 
-    fn damaged(&self, name: ObjectName, cause: impl Display) -> ArchiveError {
+    fn damaged(&self, name: ObjectName, cause: impl Display) -> ArchiverError {
         let url = self.root.bucket.url(&self.path(name));
         archive::ArchiveError::Damaged { url, cause: cause.to_string() }.into()
     }

@@ -31,7 +31,7 @@ mod warnings;
 pub use archiver::{Archiver, ArchiverEnv};
 pub use claim::ClaimPlan;
 pub use erasure::{is_erased, searched_end};
-pub use error::ArchiveError;
+pub use error::ArchiverError;
 pub use sweep::Garbage;
 pub use verify::{ObjectFault, Verified, confirm_stored};
 

@@ -128,7 +128,7 @@ impl PartitionState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::ArchiveError;
+    use crate::error::ArchiverError;
 
     const INTERVAL: Duration = Duration::from_secs(300);
 
@@ -139,7 +139,7 @@ mod tests {
         for now in (0..100).map(Duration::from_secs) {
             if attempts.try_start(now, INTERVAL) {
                 assert!(!attempts.try_start(now, INTERVAL), "one attempt runs at a time");
-                attempts.finish(now, &Err(ArchiveError::Unconfirmed));
+                attempts.finish(now, &Err(ArchiverError::Unconfirmed));
                 started.push(now.as_secs());
             }
         }

@@ -13,7 +13,7 @@ use quipu_types::{Offset, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use crate::archiver::Archiver;
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::folder::Folder;
 use crate::owned::Owned;
 
@@ -141,7 +141,7 @@ impl Archiver {
         while let Some(page) = scan.next_page().await? {
             // After a restart, this replica must not begin with a state that needs the objects.
             let checkpoint = shard.group().checkpoint().await;
-            checkpoint.map_err(|error| ArchiveError::Replica { cause: error.to_string() })?;
+            checkpoint.map_err(|error| ArchiverError::Replica { cause: error.to_string() })?;
 
             let paths: Vec<String> = page.into_iter().map(|object| object.name).collect();
             self.delete(&scan.folder.root, &paths).await?;
@@ -247,6 +247,6 @@ mod tests {
         bucket.remove(&folder.path(section.catalog().unwrap().name()));
 
         let scan = Scan::new(folder, &section, 1, Offset::ZERO).await;
-        assert!(matches!(scan, Err(ArchiveError::Load(_))));
+        assert!(matches!(scan, Err(ArchiverError::Load(_))));
     }
 }

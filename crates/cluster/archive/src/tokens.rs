@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::folder::Root;
 
 /// A running cluster writes a new token within this many check intervals.
@@ -51,7 +51,7 @@ impl Root {
         }
 
         if tokens.is_empty() {
-            return Err(ArchiveError::WrongLocation { url: self.owner_url() });
+            return Err(ArchiverError::WrongLocation { url: self.owner_url() });
         }
         Ok(tokens)
     }
@@ -145,7 +145,7 @@ mod tests {
         for name in [".DS_Store", "beef", "old/0000000000000001"] {
             bucket.insert(&format!("{}/{name}", root.owner_folder()), Bytes::new());
         }
-        assert!(matches!(root.list_tokens().await, Err(ArchiveError::WrongLocation { .. })));
+        assert!(matches!(root.list_tokens().await, Err(ArchiverError::WrongLocation { .. })));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use crate::archiver::{Archiver, Led};
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 
 /// An object is read in pieces of this size, so that it shares the rate limit with other transfers.
 const PIECE_BYTES: usize = 1 << 20;
@@ -124,7 +124,7 @@ impl Archiver {
         if newest.get() <= now.get().saturating_add_unsigned(ahead_ms) {
             return Ok(newest);
         }
-        if self.node.is_clock_trusted() { Ok(now) } else { Err(ArchiveError::UntrustedClock) }
+        if self.node.is_clock_trusted() { Ok(now) } else { Err(ArchiverError::UntrustedClock) }
     }
 }
 

@@ -10,7 +10,7 @@ use quipu_types::{Offset, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use crate::archiver::Archiver;
-use crate::error::{ArchiveError, Result};
+use crate::error::{ArchiverError, Result};
 use crate::folder::{Folder, REQUESTS_MAX};
 use crate::state::Damage;
 
@@ -140,7 +140,7 @@ impl Archiver {
 /// Separates damage from the errors that say nothing about an object.
 fn fault_of(result: Result<()>, range: Range<Offset>) -> Result<Option<ObjectFault>> {
     match result {
-        Err(ArchiveError::Load(archive::ArchiveError::Damaged { url, cause })) => {
+        Err(ArchiverError::Load(archive::ArchiveError::Damaged { url, cause })) => {
             Ok(Some(ObjectFault { url, start: range.start, end: range.end, reason: cause }))
         }
         result => result.map(|()| None),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quipu_archive::{ArchiveError, Archiver, confirm_stored};
+use quipu_archive::{Archiver, ArchiverError, confirm_stored};
 use quipu_metadata::{Image, TopicRecord};
 use quipu_node::Node;
 use quipu_partition::PartitionHandle;
@@ -221,7 +221,7 @@ impl Task {
     }
 
     /// Requests the release of the segments below `to`, as far as their objects exist.
-    async fn request(&self, handle: &PartitionHandle, to: Offset) -> Result<(), ArchiveError> {
+    async fn request(&self, handle: &PartitionHandle, to: Offset) -> Result<(), ArchiverError> {
         if quipu_failpoint::is_planted("plant.archive.release-early") {
             handle.release(to);
             return Ok(());

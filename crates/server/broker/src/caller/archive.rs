@@ -1,7 +1,7 @@
 //! The permissions for the archive.
 
 use quipu_access::Action::{Describe, Govern, Inspect};
-use quipu_archive::{ArchiveError, ClaimPlan, Garbage, Verified};
+use quipu_archive::{ArchiverError, ClaimPlan, Garbage, Verified};
 use quipu_runtime::Deadline;
 use quipu_types::{Offset, OperationError, PartitionIndex};
 
@@ -18,7 +18,7 @@ pub enum ArchiveCallError {
     #[error(transparent)]
     Route(#[from] RouteError),
     #[error(transparent)]
-    Archive(#[from] ArchiveError),
+    Archive(#[from] ArchiverError),
 }
 
 impl Caller {
@@ -65,11 +65,11 @@ impl Caller {
     /// `govern`.
     ///
     /// # Errors
-    /// [`ArchiveError`]. The call is always safe to retry.
+    /// [`ArchiverError`]. The call is always safe to retry.
     pub async fn claim_archive(
         &self,
         is_dry_run: bool,
-    ) -> Result<ClaimPlan, Guarded<ArchiveError>> {
+    ) -> Result<ClaimPlan, Guarded<ArchiverError>> {
         let call = AdminCall::new("ClaimArchive", Govern, CLUSTER).dry_run(is_dry_run);
         self.guard_audited(call, async {
             let archiver = &self.broker().inner.archiver;
