@@ -14,6 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_partition::archive::{Miss, Piece, PieceKey};
 use quipu_partition::{ArchiveError, PartitionHandle, ReadError};
@@ -44,6 +45,7 @@ pub struct Loader(Arc<Shared>);
 struct Shared {
     bucket: Option<BucketClient>,
     archive_id: Box<dyn Fn() -> Option<ArchiveId> + Send + Sync>,
+    confirm_replica: Box<dyn Fn(Miss) -> BoxFuture<'static, bool> + Send + Sync>,
     clock: Clock,
     tasks: TaskGroup,
     state: Mutex<State>,
@@ -72,10 +74,14 @@ pub struct Load {
 
 impl Loader {
     /// Without a bucket or an archive id, every load fails as unavailable.
+    ///
+    /// `confirm_replica` returns whether the replica of a miss is certain to have applied all that
+    /// was committed before the call. Only then is an object reported as damaged.
     #[must_use]
     pub fn new(
         bucket: Option<BucketClient>,
         archive_id: impl Fn() -> Option<ArchiveId> + Send + Sync + 'static,
+        confirm_replica: impl Fn(Miss) -> BoxFuture<'static, bool> + Send + Sync + 'static,
         cache_bytes: u64,
         clock: Clock,
         tasks: &TaskGroup,
@@ -91,6 +97,7 @@ impl Loader {
         Self(Arc::new(Shared {
             bucket,
             archive_id: Box::new(archive_id),
+            confirm_replica: Box::new(confirm_replica),
             clock,
             tasks: tasks.child("loader"),
             state: Mutex::new(state),

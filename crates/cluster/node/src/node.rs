@@ -1,8 +1,9 @@
 //! The node's context, and what it is built from.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use quipu_bucket::{Bucket, BucketClient, Load, Loader, Reader};
 use quipu_consensus::Consensus;
@@ -79,6 +80,18 @@ pub trait ShardDuty: Send + Sync {
     fn stop(&self, _shard: ShardId) {}
 }
 
+/// Whether a miss is from the partition's leader, and quorums confirm that this node knows of every
+/// trim, replacement, move and deletion.
+async fn confirm_replica(node: Weak<Node>, miss: Miss) -> bool {
+    let Some(node) = node.upgrade() else { return false };
+    let partition = miss.key().partition;
+    let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
+
+    node.confirm_image(deadline).await
+        && node.own_bounds(partition, deadline).await.is_ok()
+        && node.own_partition(partition).is_some_and(|owner| miss.is_from(&owner))
+}
+
 impl Node {
     /// Creates the context, and serves other nodes' requests for the metadata version, the bounds
     /// of a partition and the time.
@@ -92,24 +105,36 @@ impl Node {
         };
         let cache_bytes = env.archive_cache_bytes as u64;
         let tasks = tasks.child("broker");
-        let loader = Loader::new(bucket.clone(), archive_id, cache_bytes, clock.clone(), &tasks);
 
-        let node = Arc::new(Self {
-            id,
-            consensus,
-            metadata,
-            shards,
-            trusted_time: TrustedTime::new(&clock, noted_time),
-            clock,
-            tasks,
-            metrics: NodeMetrics::default(),
-            bucket,
-            loader,
-            freshness: Freshness::default(),
-            unpaced_freshness: Freshness::unpaced(),
-            confirmation_delay: Mutex::default(),
-            elections: Elections::default(),
-            archive_searches: Mutex::default(),
+        let node = Arc::new_cyclic(|node| {
+            let node = Weak::clone(node);
+            let confirm = move |miss| confirm_replica(Weak::clone(&node), miss).boxed();
+            let loader = Loader::new(
+                bucket.clone(),
+                archive_id,
+                confirm,
+                cache_bytes,
+                clock.clone(),
+                &tasks,
+            );
+
+            Self {
+                id,
+                consensus,
+                metadata,
+                shards,
+                trusted_time: TrustedTime::new(&clock, noted_time),
+                clock,
+                tasks,
+                metrics: NodeMetrics::default(),
+                bucket,
+                loader,
+                freshness: Freshness::default(),
+                unpaced_freshness: Freshness::unpaced(),
+                confirmation_delay: Mutex::default(),
+                elections: Elections::default(),
+                archive_searches: Mutex::default(),
+            }
         });
 
         node.on_call(calls::METADATA_VERSION, |node, _| async move {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use quipu_access::Principal;
 use quipu_consensus::RaftGroupStatus;
 use quipu_node::{Known, long_poll};
-use quipu_partition::ArchiveError;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
     NodeId, Offset, OffsetGaps, PartitionId, PartitionIndex, Progress, ShardId, TopicId, limits,
@@ -164,7 +163,6 @@ impl Broker {
             self.refer_errors_to_leader(&known, &mut fetched.partitions);
         }
         self.confirm_ends(&mut fetched.partitions).await;
-        self.confirm_damaged_objects(&mut fetched.partitions).await;
         self.count_fetched(&known, &fetched);
         fetched
     }
@@ -252,20 +250,6 @@ impl Broker {
                 Ok(_) => RouteError::NotReady.into(),
                 Err(_) => RouteError::NotLeader { leader: None }.into(),
             });
-        }
-    }
-
-    /// Confirms the leadership before a damaged object is reported, which stops a client. A deposed
-    /// leader may still name an object that its successor has deleted.
-    async fn confirm_damaged_objects(&self, fetched: &mut [FetchedPartition]) {
-        let deadline = Deadline::after(self.clock(), CONFIRM_TIMEOUT);
-        for partition in fetched {
-            let id = PartitionId::new(partition.topic, partition.partition);
-            let is_damaged =
-                matches!(partition.result, Err(FetchError::Archive(ArchiveError::Damaged { .. })));
-            if is_damaged && Box::pin(self.node.own_bounds(id, deadline)).await.is_err() {
-                partition.result = Err(RouteError::NotLeader { leader: None }.into());
-            }
         }
     }
 

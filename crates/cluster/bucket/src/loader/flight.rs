@@ -214,15 +214,33 @@ impl Task {
 
     /// Returns no piece if there is no reason to load any. A reader then repeats its read.
     async fn load(&self) -> Outcome {
-        let _request = self.admission.request().await;
+        let request = self.admission.request().await;
         if self.is_abandoned() {
             return Ok(Vec::new());
         }
 
-        match self.download().await {
-            Err(ArchiveError::Damaged { .. }) if !self.miss.is_current() => Ok(Vec::new()),
+        let outcome = self.download().await;
+        drop(request);
+
+        match outcome {
+            Err(damage @ ArchiveError::Damaged { .. }) => self.confirm_damage(damage).await,
             outcome => outcome,
         }
+    }
+
+    /// A replica that lags may name an object that was rightly swept. Readers stop at damage or
+    /// skip it, so such a replica reports an outage instead.
+    async fn confirm_damage(&self, damage: ArchiveError) -> Outcome {
+        let is_confirmed = (self.loader.0.confirm_replica)(self.miss.unpinned()).await;
+
+        // The confirmation may have waited for the trim or the replacement.
+        if !self.miss.is_current() {
+            return Ok(Vec::new());
+        }
+        if !is_confirmed {
+            return Err(unavailable(format!("this replica may be out of date: {damage}")));
+        }
+        Err(damage)
     }
 
     async fn download(&self) -> Outcome {

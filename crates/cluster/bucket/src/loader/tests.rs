@@ -215,6 +215,21 @@ async fn a_report_of_damage_outlasts_an_outage_and_ends_without_a_reader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_that_may_lag_reports_a_missing_object_as_an_outage() {
+    let mut twins = Twins::with_confirmation(0, false);
+    for _ in 0..120 {
+        twins.append(&[0]);
+    }
+    twins.archive(&[20, 40, 80, 110], 200);
+    twins.bucket.remove(&twins.object_at(40));
+
+    let error = read_at(&twins, &Reader::random("a"), 40).await.unwrap_err();
+
+    assert!(matches!(error, ReadError::Archive(ArchiveError::Unavailable { .. })), "{error}");
+    assert!(twins.loader.damaged(|_| Some(twins.cold())).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_object_that_is_swept_during_its_load_is_not_damaged() {
     let mut twins = plain_twins(LARGE_CACHE);
     let load = twins.loader.load(miss_at(&twins, 40), &Reader::random("a"));

@@ -216,7 +216,7 @@ impl Checker {
     }
 
     /// Whether an object was written, and the newest state does not need it.
-    pub(super) fn is_garbage(&self, path: &str) -> bool {
+    fn is_garbage(&self, path: &str) -> bool {
         let object = self.written.get(path);
         object.is_some_and(|object| !self.log(object.partition).needs(object.name))
     }

@@ -114,9 +114,7 @@ impl Client {
             ReadError::OffsetOutOfRange { .. } => from < checker.log(target.handle.id()).start,
             ReadError::Corrupt(_) | ReadError::Io(_) => target.replica.disk.has_failed(),
             ReadError::Closed | ReadError::Archive(ArchiveError::Unavailable { .. }) => true,
-            // A replica that lags may name an object that is already swept.
-            ReadError::Archive(ArchiveError::Damaged { url, .. }) => checker.is_garbage(url),
-            ReadError::Cold(_) => false,
+            ReadError::Cold(_) | ReadError::Archive(ArchiveError::Damaged { .. }) => false,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use quipu_disk::{Faults, FaultyDisk};
 use quipu_partition::archive::{Catalog, Entry, ObjectBuilder, ObjectName, Section};
 use quipu_partition::{Partition, PartitionEnv, PartitionHandle, ReadError, SegmentConfig};
@@ -29,11 +30,17 @@ pub(super) struct Twins {
 
 impl Twins {
     pub(super) fn new(cache_bytes: u64) -> Self {
+        Self::with_confirmation(cache_bytes, true)
+    }
+
+    pub(super) fn with_confirmation(cache_bytes: u64, is_confirmed: bool) -> Self {
         let bucket = MemoryBucket::default();
         let clock = Clock::fixed(0);
         let client = BucketClient::new(Arc::new(bucket.clone()), clock.clone());
         let tasks = TaskGroup::root("test", Fatal::new().0);
-        let loader = Loader::new(Some(client), || Some(ARCHIVE), cache_bytes, clock, &tasks);
+        let confirm = move |_| std::future::ready(is_confirmed).boxed();
+        let loader =
+            Loader::new(Some(client), || Some(ARCHIVE), confirm, cache_bytes, clock, &tasks);
         Self { local: open(), cold: open(), bucket, loader }
     }
 
