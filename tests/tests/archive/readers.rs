@@ -25,7 +25,7 @@ use super::rig::{WAIT, archived};
 
 /// Longer than the timeouts of requests, so that the readers reach them.
 const OUTAGE: Duration = Duration::from_secs(40);
-/// A follower serves no reader for a minute after a failed load.
+/// A follower serves no archived records for a minute after a failed load.
 const OUTAGE_READ_TIMEOUT: Duration = Duration::from_secs(180);
 const CONCURRENT_ROWS: usize = 6;
 /// The topic that is written and read throughout an outage.

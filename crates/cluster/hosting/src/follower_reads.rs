@@ -31,6 +31,15 @@ const WITHDRAWAL: Duration = Duration::from_secs(60);
 const _: () =
     assert!(OFFER_LAG_MAX.as_secs() + OFFER_AGE_MAX.as_secs() < SERVING_LAG_MAX.as_secs());
 
+/// Where the records of a read may be. A follower offers each tier of a shard separately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Tier {
+    /// Only in the replicas' files.
+    Local,
+    /// In the archive, or in files that are not released yet.
+    Archived,
+}
+
 /// The response to [`calls::SYNC_REPORT`].
 #[derive(Default, Serialize, Deserialize)]
 struct Report {
@@ -38,7 +47,7 @@ struct Report {
     /// For each voter of a shard that the node leads, the last entry that the leader has applied.
     targets: BTreeMap<(ShardId, ReplicaId), EntryId>,
     /// The shards whose leaders may redirect readers to the node.
-    offers: BTreeSet<ShardId>,
+    offers: BTreeSet<(ShardId, Tier)>,
 }
 
 /// What a local replica and its node have applied.
@@ -76,9 +85,12 @@ impl Reports {
     }
 
     /// Whether the newest report of a node offers the shard, and is recent enough.
-    fn is_offered(&self, shard: ShardId, node: NodeId, now: Duration) -> bool {
+    fn is_offered(&self, shard: ShardId, tier: Tier, node: NodeId, now: Duration) -> bool {
         let newest = self.since(now.saturating_sub(OFFER_AGE_MAX)).find(|(from, _)| *from == node);
-        newest.is_some_and(|(_, report)| report.offers.contains(&shard))
+        newest.is_some_and(|(_, report)| {
+            // A reader of archived records needs the local files too.
+            report.offers.contains(&(shard, Tier::Local)) && report.offers.contains(&(shard, tier))
+        })
     }
 }
 
@@ -86,7 +98,7 @@ impl Reports {
 #[derive(Default)]
 pub struct FollowerReads {
     reports: Mutex<Reports>,
-    withdrawn_until: Mutex<BTreeMap<ShardId, Deadline>>,
+    withdrawn_until: Mutex<BTreeMap<(ShardId, Tier), Deadline>>,
     /// Whether a reader has needed the reports since they were last requested.
     has_readers: AtomicBool,
 }
@@ -113,20 +125,27 @@ impl FollowerReads {
     }
 
     /// The first of `candidates` to which the leader of a shard may redirect a reader.
-    pub fn select(&self, node: &Node, shard: ShardId, candidates: &[NodeId]) -> Option<NodeId> {
+    pub fn select(
+        &self,
+        node: &Node,
+        shard: ShardId,
+        tier: Tier,
+        candidates: &[NodeId],
+    ) -> Option<NodeId> {
         candidates.iter().copied().find(|candidate| {
             node.consensus.is_mutual(*candidate)
-                && self.reports.lock().is_offered(shard, *candidate, node.clock.monotonic())
+                && self.reports.lock().is_offered(shard, tier, *candidate, node.clock.monotonic())
         })
     }
 
-    /// Stops offering a shard for a while, so that its leader serves the readers that return.
-    pub fn withdraw(&self, node: &Node, shard: ShardId) {
-        self.withdrawn_until.lock().insert(shard, Deadline::after(&node.clock, WITHDRAWAL));
+    /// Stops offering a tier for a while, so that its leader serves the readers that return.
+    pub fn withdraw(&self, node: &Node, shard: ShardId, tier: Tier) {
+        let until = Deadline::after(&node.clock, WITHDRAWAL);
+        self.withdrawn_until.lock().insert((shard, tier), until);
     }
 
-    fn is_withdrawn(&self, node: &Node, shard: ShardId) -> bool {
-        self.withdrawn_until.lock().get(&shard).is_some_and(|until| !until.is_past(&node.clock))
+    fn is_withdrawn(&self, node: &Node, offer: (ShardId, Tier)) -> bool {
+        self.withdrawn_until.lock().get(&offer).is_some_and(|until| !until.is_past(&node.clock))
     }
 
     fn follows_within(&self, node: &Node, group: &RaftGroup, lag_max: Duration) -> bool {
@@ -146,8 +165,8 @@ impl FollowerReads {
         let mut report = Report { metadata: node.image().version, ..Report::default() };
         for group in node.consensus.groups() {
             let shard = group.shard();
-            if self.follows_within(node, &group, OFFER_LAG_MAX) && !self.is_withdrawn(node, shard) {
-                report.offers.insert(shard);
+            if self.follows_within(node, &group, OFFER_LAG_MAX) {
+                report.offers.extend([(shard, Tier::Local), (shard, Tier::Archived)]);
             }
 
             if node.led_shard(shard).is_ok()
@@ -159,6 +178,8 @@ impl FollowerReads {
                 }
             }
         }
+
+        report.offers.retain(|offer| !self.is_withdrawn(node, *offer));
         report
     }
 
@@ -249,13 +270,34 @@ mod tests {
     #[test]
     fn an_offer_ends_when_it_is_old_or_a_newer_report_omits_it() {
         let mut reports = Reports::default();
-        reports.insert(at(10), PEER, Report { offers: [SHARD].into(), ..Report::default() });
-        assert!(reports.is_offered(SHARD, PEER, at(12)));
-        assert!(!reports.is_offered(SHARD, PEER, at(13)));
-        assert!(!reports.is_offered(SHARD, NodeId::new(9), at(12)));
+        reports.insert(
+            at(10),
+            PEER,
+            Report { offers: [(SHARD, Tier::Local)].into(), ..Report::default() },
+        );
+        assert!(reports.is_offered(SHARD, Tier::Local, PEER, at(12)));
+        assert!(!reports.is_offered(SHARD, Tier::Local, PEER, at(13)));
+        assert!(!reports.is_offered(SHARD, Tier::Local, NodeId::new(9), at(12)));
 
         reports.insert(at(11), PEER, Report::default());
-        assert!(!reports.is_offered(SHARD, PEER, at(12)));
+        assert!(!reports.is_offered(SHARD, Tier::Local, PEER, at(12)));
+    }
+
+    #[test]
+    fn a_failed_archive_ends_only_its_own_offer_and_a_failed_disk_ends_both() {
+        let tiers = [Tier::Local, Tier::Archived];
+        for (working, expected) in [
+            (tiers.to_vec(), [true, true]),
+            (vec![Tier::Local], [true, false]),
+            (vec![Tier::Archived], [false, false]),
+        ] {
+            let offers = working.iter().map(|tier| (SHARD, *tier)).collect();
+            let mut reports = Reports::default();
+            reports.insert(at(10), PEER, Report { offers, ..Report::default() });
+
+            let offered = tiers.map(|tier| reports.is_offered(SHARD, tier, PEER, at(10)));
+            assert_eq!(offered, expected, "{working:?}");
+        }
     }
 
     #[test]

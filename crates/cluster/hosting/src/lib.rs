@@ -36,7 +36,7 @@ mod trimmed;
 
 pub use compaction::KEYS_MAX;
 pub use erasure::{Erasing, Searched};
-pub use follower_reads::FollowerReads;
+pub use follower_reads::{FollowerReads, Tier};
 pub use host::OpenShard;
 pub use hosting::{Hosting, HostingEnv};
 pub use metrics::describe as describe_metrics;

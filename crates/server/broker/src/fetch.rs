@@ -272,10 +272,13 @@ impl Broker {
     ) -> Result<Reader<Source>, RouteError> {
         let route = known.route(position.topic, position.partition)?;
         let shard = self.readable_shard(route.shard, &command.rack_nodes)?;
-        let source = Source { handle: route.find(&shard)?, isolation: command.isolation };
+        let handle = route.find(&shard)?;
+        let read_replica =
+            self.read_replica(route.shard, &handle, position.offset, &command.rack_nodes);
+        let source = Source { handle, isolation: command.isolation };
 
         let mut reader = Reader::new(route.shard, source, position.offset, position.bytes_max);
-        reader.read_replica = self.read_replica(route.shard, &command.rack_nodes);
+        reader.read_replica = read_replica;
         Ok(reader)
     }
 

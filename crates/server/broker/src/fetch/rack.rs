@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use quipu_hosting::Tier;
 use quipu_node::Known;
+use quipu_partition::PartitionHandle;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{NodeId, PartitionId, ShardId};
+use quipu_types::{NodeId, Offset, PartitionId, ShardId};
 
 use super::round::Source;
 use super::{FetchCommand, FetchError, FetchedPartition, Position};
@@ -43,11 +45,19 @@ impl Broker {
     }
 
     /// The follower that should serve the reader instead of this node.
-    pub(super) fn read_replica(&self, shard: ShardId, rack_nodes: &[NodeId]) -> Option<NodeId> {
-        if rack_nodes.contains(&self.node.id) {
+    pub(super) fn read_replica(
+        &self,
+        shard: ShardId,
+        handle: &PartitionHandle,
+        from: Offset,
+        rack_nodes: &[NodeId],
+    ) -> Option<NodeId> {
+        if rack_nodes.is_empty() || rack_nodes.contains(&self.node.id) {
             return None;
         }
-        self.inner.follower_reads.select(&self.node, shard, rack_nodes)
+
+        let tier = if from < handle.archive().end() { Tier::Archived } else { Tier::Local };
+        self.inner.follower_reads.select(&self.node, shard, tier, rack_nodes)
     }
 
     /// Shortens the deadline of a fetch if this node only follows one of its partitions.
@@ -90,19 +100,18 @@ impl Broker {
     /// position or stop, although the leader may have the records.
     pub(super) fn refer_errors_to_leader(&self, known: &Known, fetched: &mut [FetchedPartition]) {
         for partition in fetched {
-            let is_unreadable = match &partition.result {
+            let failed_tier = match &partition.result {
                 Ok(_) | Err(FetchError::Route(_)) => continue,
-                Err(FetchError::OffsetOutOfRange { .. }) => false,
-                Err(
-                    FetchError::Corrupt { .. } | FetchError::Io { .. } | FetchError::Archive(_),
-                ) => true,
+                Err(FetchError::OffsetOutOfRange { .. }) => None,
+                Err(FetchError::Corrupt { .. } | FetchError::Io { .. }) => Some(Tier::Local),
+                Err(FetchError::Archive(_)) => Some(Tier::Archived),
             };
             let id = PartitionId::new(partition.topic, partition.partition);
             let Some(shard) = known.image.shard_of(id) else { continue };
             let Err(not_leader) = self.node.led_shard(shard) else { continue };
 
-            if is_unreadable {
-                self.inner.follower_reads.withdraw(&self.node, shard);
+            if let Some(tier) = failed_tier {
+                self.inner.follower_reads.withdraw(&self.node, shard, tier);
             }
             partition.result = Err(not_leader.into());
         }
