@@ -186,6 +186,8 @@ impl Sessions {
         let builder = builder
             .request_timeout(CLUSTER_TIMEOUT)
             .write_timeout(CALL_TIMEOUT)
+            // A retry would hold a job that a read of recent events needs.
+            .retries_archive_calls(false)
             .metadata_refresh(METADATA_REFRESH_INTERVAL);
         Self {
             builder,

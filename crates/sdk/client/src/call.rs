@@ -207,9 +207,7 @@ impl Shared {
             may_have_effect |= error.effect() == Effect::Unknown;
             // The rejection of a retry says nothing about the effect of the earlier attempts.
             let error = if may_have_effect { error.with_unknown_effect() } else { error };
-            // `STALE_MEMBER_EPOCH` is final here, because a retry would repeat the stale epoch.
-            let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
-            if is_stale || (may_have_effect && !call.is_repeatable) {
+            if self.is_final(&error) || (may_have_effect && !call.is_repeatable) {
                 return Err(error);
             }
 
@@ -256,6 +254,14 @@ impl Shared {
             last = Some(error);
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Whether an error ends a call, although the node allows a retry.
+    fn is_final(&self, error: &Error) -> bool {
+        // A retry would repeat the stale epoch.
+        let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
+        let is_archive_outage = error.code() == Some(ErrorCode::ArchiveUnavailable);
+        is_stale || (is_archive_outage && !self.settings.retries_archive_calls)
     }
 
     /// Makes one attempt.

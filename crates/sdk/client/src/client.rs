@@ -87,6 +87,7 @@ impl Client {
             settings: Settings {
                 request_timeout: Duration::from_secs(30),
                 write_timeout: None,
+                retries_archive_calls: true,
                 connect_timeout: Duration::from_secs(5),
                 metadata_refresh: Duration::from_secs(30),
             },
@@ -299,6 +300,13 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn write_timeout(self, timeout: Duration) -> Self {
         Self { settings: Settings { write_timeout: Some(timeout), ..self.settings }, ..self }
+    }
+
+    /// Whether a call is retried after `ARCHIVE_UNAVAILABLE`, which is the default. Readers have
+    /// their own option.
+    #[doc(hidden)]
+    pub fn retries_archive_calls(self, retries_archive_calls: bool) -> Self {
+        Self { settings: Settings { retries_archive_calls, ..self.settings }, ..self }
     }
 
     /// Interval of the periodic refresh of partition leaders. Default: 30 s.

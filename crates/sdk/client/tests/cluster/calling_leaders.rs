@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quipu_client::NewRecord;
 use quipu_client::queue::Ticket;
+use quipu_client::{Client, ErrorCode, NewRecord};
 use quipu_proto::v1;
 use tonic::{Request, Response, Status};
 
-use crate::fake::{Cluster, Node, not_leader};
+use crate::fake::{Cluster, Node, error, not_leader, soon};
 
 /// Long enough for the client to refresh its metadata while it waits for a response.
 const SLOW_RESPONSE: Duration = Duration::from_millis(1_200);
@@ -19,6 +19,12 @@ impl v1::queues_server::Queues for Node {
         &self,
         _: Request<v1::CancelDelayedRequest>,
     ) -> Result<Response<v1::CancelDelayedResponse>, Status> {
+        let scripted = self.cluster.lock().cancel_errors.pop_front();
+        if let Some(error) = scripted {
+            let response = v1::CancelDelayedResponse { error, partition_counts: vec![1] };
+            return Ok(Response::new(response));
+        }
+
         let is_first = self.cluster.lock().cancelling_nodes.insert(self.id);
         let error = match (self.id, is_first) {
             (1, true) => Some(not_leader(Some(2))),
@@ -42,4 +48,20 @@ async fn a_call_that_the_new_leader_has_rejected_does_not_stay_with_the_old_one(
     let ticket = Ticket::new(&NewRecord::new("fees", "0"), client.now());
 
     client.queues().cancel(&ticket).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_outage_of_the_archive_ends_a_call_only_if_its_retries_are_off() {
+    for retries in [true, false] {
+        let cluster = Cluster::start(1, 1).await;
+        let builder = Client::builder(&cluster.address(1)).service("test");
+        let client = builder.retries_archive_calls(retries).connect().await.unwrap();
+        client.publish(NewRecord::new("fees", "0")).await.unwrap();
+        let ticket = Ticket::new(&NewRecord::new("fees", "0"), client.now());
+
+        let outage = error(ErrorCode::ArchiveUnavailable, v1::Effect::None, soon(), &[]);
+        cluster.lock().cancel_errors.extend([Some(outage), None]);
+
+        assert_eq!(client.queues().cancel(&ticket).await.is_ok(), retries);
+    }
 }

@@ -91,6 +91,8 @@ pub(crate) struct State {
     pub(crate) timeouts_ms: Vec<u32>,
     /// The nodes that have received a request to cancel a record.
     pub(crate) cancelling_nodes: BTreeSet<u64>,
+    /// The errors of the upcoming requests to cancel a record. `None` is a success.
+    pub(crate) cancel_errors: VecDeque<Option<v1::Error>>,
     pub(crate) groups: Groups,
     script: Script,
 }
@@ -196,6 +198,7 @@ impl Cluster {
             unknown_changes: 0,
             timeouts_ms: Vec::new(),
             cancelling_nodes: BTreeSet::new(),
+            cancel_errors: VecDeque::new(),
             groups: Groups::new(),
             script: Box::new(|_| Act::Normal),
         };
