@@ -53,7 +53,8 @@ impl Archiver {
         self.search_objects(&led, erasure).await?;
 
         let Some(round) = self.round_of(erasure) else { return Ok(()) };
-        if progress_of(&led.hosted.archive(), erasure).swept_round >= Some(round) {
+        let before = progress_of(&led.hosted.archive(), erasure);
+        if before.swept_round >= Some(round) {
             return Ok(());
         }
         check_not_copied(&led)?;
@@ -63,6 +64,13 @@ impl Archiver {
 
         let mut owned = self.own(partition).await?;
         let mut section = owned.section.clone();
+        let trimmed_end = owned.handle.progress().log_start().min(section.end());
+        if before.searched_end < trimmed_end.min(erasure.end(partition)) {
+            // An object may have been trimmed too late for the sweep, and too early for the search.
+            // The next call sweeps again.
+            return Ok(());
+        }
+
         let progress = progress_of(&section, erasure);
         section.set_erasure(ErasureProgress { swept_round: Some(round), ..progress });
         owned.commit(section).await

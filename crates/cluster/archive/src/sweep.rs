@@ -2,6 +2,9 @@
 //!
 //! An object can only be added to the section whose version it has. If a later section does not
 //! name it, none ever will. So a sweep needs no clock, and is safe on a deposed leader.
+//!
+//! An object whose version the section has not reached is *foreign*: it is from a copy of the
+//! cluster, or from a history that `quipu recover` has lost. It is deleted too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +24,8 @@ use crate::owned::Owned;
 pub(crate) const DELETIONS_PER_CHECK: usize = 1_000;
 /// `quipu recover` may continue from a lagging replica, which names a replaced catalog.
 const OLD_CATALOGS_KEPT: usize = 8;
+/// How many foreign objects one scan finds. It bounds the memory.
+const FOREIGN_MAX: usize = 16_000;
 
 /// The amount that a sweep deletes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +59,8 @@ struct Scan {
     live: BTreeSet<ObjectName>,
     /// The newest replaced catalogs so far. Their names are ordered by version.
     old_catalogs: BTreeMap<ObjectName, ListedObject>,
+    /// The objects with the highest versions above `version`. They are foreign, or new uploads.
+    later: BTreeSet<(u64, ObjectName)>,
 }
 
 impl Scan {
@@ -70,7 +77,14 @@ impl Scan {
         live.extend(section.catalog().map(CatalogRef::name));
 
         let listing = Some(folder.list());
-        Ok(Self { folder, listing, version, live, old_catalogs: BTreeMap::new() })
+        Ok(Self {
+            folder,
+            listing,
+            version,
+            live,
+            old_catalogs: BTreeMap::new(),
+            later: BTreeSet::new(),
+        })
     }
 
     /// The next objects to delete, or `None` at the end.
@@ -90,6 +104,13 @@ impl Scan {
     /// Returns the object if it is garbage, or the old catalog that it displaces.
     fn visit(&mut self, object: ListedObject) -> Option<ListedObject> {
         let name = self.folder.parse(&object.name)?;
+        if name.version() > self.version {
+            self.later.insert((name.version(), name));
+            if self.later.len() > FOREIGN_MAX {
+                self.later.pop_first();
+            }
+        }
+
         if name.version() >= self.version || self.live.contains(&name) {
             return None;
         }
@@ -102,6 +123,12 @@ impl Scan {
             return None;
         }
         self.old_catalogs.pop_first().map(|(_, oldest)| oldest)
+    }
+
+    /// The paths of the foreign objects, given the section's version after the listing.
+    fn foreign_paths(&self, current_version: u64) -> Vec<String> {
+        let foreign = self.later.iter().filter(|(version, _)| *version > current_version);
+        foreign.map(|(_, name)| self.folder.path(*name)).collect()
     }
 }
 
@@ -127,17 +154,24 @@ impl Archiver {
     /// Sweeps a partition. Its uploads continue during the deletions.
     pub(crate) async fn sweep(&self, partition: PartitionId, held: HeldObjects) -> Result<()> {
         let _slot = self.sweep_slots.acquire().await.expect("the semaphore is never closed");
-        let mut owned = self.own(partition).await?;
-        let scan = owned.begin_sweep(held).await?;
-        let shard = owned.led.shard.clone();
-        drop(owned);
+        loop {
+            let mut owned = self.own(partition).await?;
+            let mut scan = owned.begin_sweep(held).await?;
+            let shard = owned.led.shard.clone();
+            drop(owned);
+
+            self.delete_garbage(&shard, &mut scan).await?;
+            let had_foreign = self.delete_foreign(scan).await?;
+            if !had_foreign {
+                break;
+            }
+        }
 
         // The deletions come first, because a full bucket accepts no new catalog.
-        self.delete_garbage(&shard, scan).await?;
         self.shorten_catalog(partition).await
     }
 
-    async fn delete_garbage(&self, shard: &Shard, mut scan: Scan) -> Result<()> {
+    async fn delete_garbage(&self, shard: &Shard, scan: &mut Scan) -> Result<()> {
         while let Some(page) = scan.next_page().await? {
             // After a restart, this replica must not begin with a state that needs the objects.
             let checkpoint = shard.group().checkpoint().await;
@@ -152,6 +186,27 @@ impl Archiver {
         Ok(())
     }
 
+    /// Deletes the foreign objects of a finished scan. Returns whether there were any.
+    async fn delete_foreign(&self, scan: Scan) -> Result<bool> {
+        let partition = scan.folder.partition;
+        let mut owned = self.own(partition).await?;
+        let paths = scan.foreign_paths(owned.section.version());
+        if paths.is_empty() {
+            return Ok(false);
+        }
+
+        // This fails on a deposed leader, to which its successor's objects appear foreign.
+        let unchanged = owned.section.clone();
+        owned.commit(unchanged).await?;
+        drop(owned);
+
+        for page in paths.chunks(DELETIONS_PER_CHECK) {
+            self.delete(&scan.folder.root, page).await?;
+        }
+        tracing::info!(%partition, objects = paths.len(), "swept the objects of another cluster");
+        Ok(true)
+    }
+
     /// Removes the trimmed entries from the catalog, whose sums would otherwise include them.
     async fn shorten_catalog(&self, partition: PartitionId) -> Result<()> {
         let mut owned = self.own(partition).await?;
@@ -164,8 +219,7 @@ impl Archiver {
         if retained_start == Some(catalog.start) { Ok(()) } else { owned.spill().await }
     }
 
-    /// Measures what sweeps would delete from a partition. This includes the objects of another
-    /// cluster with higher versions, which become garbage as the version rises.
+    /// Measures what sweeps would delete from a partition, including foreign objects.
     ///
     /// # Errors
     /// This node does not lead the partition, or the bucket is unavailable.
@@ -237,6 +291,21 @@ mod tests {
             assert_eq!(BTreeSet::from_iter(page.into_iter().map(|object| object.name)), garbage);
             assert_eq!(scan.next_page().await.unwrap(), None);
         }
+    }
+
+    #[tokio::test]
+    async fn an_object_is_foreign_if_the_section_has_not_reached_its_version() {
+        let bucket = MemoryBucket::default();
+        let folder = Folder::in_memory(&bucket);
+        let log = |version| folder.path(Entry { version, ..entry(0) }.name());
+        for version in [1, 2, 3, 1 << 32] {
+            bucket.insert(&log(version), Bytes::new());
+        }
+
+        let section = Section::default();
+        let mut scan = Scan::new(folder.clone(), &section, 1, Offset::ZERO).await.unwrap();
+        assert_eq!(scan.next_page().await.unwrap(), None);
+        assert_eq!(scan.foreign_paths(2), [log(3), log(1 << 32)]);
     }
 
     #[tokio::test]
