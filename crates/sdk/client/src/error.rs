@@ -14,8 +14,8 @@ mod server;
 mod transport;
 
 pub use consuming::{AckError, NoPosition, ProcessingTimeout, RunError, StepError};
-pub use server::ServerError;
 pub(crate) use server::rejected;
+pub use server::{ArchiveOutage, ServerError};
 pub(crate) use transport::Mismatch;
 pub use transport::{ConnectError, TransportError, TransportErrorKind};
 
@@ -71,7 +71,7 @@ pub enum Error {
 }
 
 /// A timeout, with a description of the operation.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug)]
 pub struct TimeoutError {
     /// The operation that timed out: "deliver to fees/3".
     pub action: String,
@@ -83,6 +83,12 @@ pub struct TimeoutError {
     pub effect: Effect,
     /// Why the last attempt failed. It is part of the message, and therefore not the error's source.
     pub last: Option<Error>,
+}
+
+impl std::error::Error for TimeoutError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        ArchiveOutage::source_for(self.last.as_ref()?.code()?)
+    }
 }
 
 impl fmt::Display for TimeoutError {

@@ -12,6 +12,7 @@ pub use crate::backoff::with_jitter;
 pub use crate::clock::{set_wall, wall};
 pub use crate::cluster_view::Topic;
 pub use crate::consumer::{ErasureCheck, Handle, Held, QueueSubscription};
+pub use crate::error::ArchiveOutage;
 pub use crate::first_use::auto_create;
 pub use crate::metrics::{Consuming, SkipReason, skipped};
 use crate::position::NO_LEADER_EPOCH;

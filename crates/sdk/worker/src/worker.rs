@@ -59,7 +59,7 @@ const HANDLERS_TIMEOUT: Duration = Duration::from_secs(20);
 ///   the count is stored with the group's position. Failures that a handler returns are counted
 ///   only in memory.
 /// - An open [`crate::Breaker`] makes events wait, as [`Nack::defer`] does, because an outage of a
-///   dependency is no reason to dead-letter events.
+///   dependency is no reason to dead-letter events. So does the error `ARCHIVE_UNAVAILABLE`.
 /// - An event that was erased or trimmed after its fetch is not retried, and gets no dead letter.
 /// - A dead letter never produces another dead letter. If it cannot be handled, it stays open.
 /// - A dead letter is skipped if the subscription matches its topic only through a pattern.

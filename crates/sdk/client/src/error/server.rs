@@ -32,7 +32,25 @@ pub struct ServerError {
     pub address: String,
 }
 
-impl std::error::Error for ServerError {}
+/// The source of an error with the code `ARCHIVE_UNAVAILABLE`, by which a worker finds it. A wrapper
+/// such as `anyhow` hides an error's own type, but not its sources.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("retry when the archive is available")]
+pub struct ArchiveOutage;
+
+impl ArchiveOutage {
+    pub(super) fn source_for(
+        code: ErrorCode,
+    ) -> Option<&'static (dyn std::error::Error + 'static)> {
+        if code == ErrorCode::ArchiveUnavailable { Some(&Self) } else { None }
+    }
+}
+
+impl std::error::Error for ServerError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        ArchiveOutage::source_for(self.code?)
+    }
+}
 
 impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

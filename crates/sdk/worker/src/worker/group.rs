@@ -237,7 +237,9 @@ where
         nack: &Nack,
         history: &mut FailureHistory,
     ) -> Option<Duration> {
-        if let NackAction::Defer(pause) | NackAction::Suspend(pause) = nack.action {
+        if let NackAction::Defer(pause) | NackAction::Outage(pause) | NackAction::Suspend(pause) =
+            nack.action
+        {
             nack.log(event, history.failures + 1, Some(pause));
             return Some(pause);
         }
@@ -249,7 +251,10 @@ where
             NackAction::Retry(requested_pause) => {
                 scheduled_pause.map(|pause| requested_pause.unwrap_or(pause))
             }
-            NackAction::DeadLetter | NackAction::Defer(_) | NackAction::Suspend(_) => None,
+            NackAction::DeadLetter
+            | NackAction::Defer(_)
+            | NackAction::Outage(_)
+            | NackAction::Suspend(_) => None,
         };
         nack.log(event, history.failures, pause);
         pause

@@ -8,11 +8,15 @@ use std::time::Duration;
 use futures::TryFutureExt;
 use futures::future::ErrInto;
 use quipu_client::Record;
+use quipu_client::framework::ArchiveOutage;
 use tracing::field::debug;
 
 use super::attempt::Attempt;
 use crate::breaker::Wait;
 use crate::dead_letters::Failure;
+
+/// How long an event waits after its handler could not read the archive.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 
@@ -47,6 +51,8 @@ pub(super) enum NackAction {
     DeadLetter,
     /// Retry later, without counting this attempt.
     Defer(Duration),
+    /// Like `Defer`, because the archive is unavailable. The handler may have had an effect.
+    Outage(Duration),
     /// Like `Defer`, because a breaker is open. A worker on a queue receives nothing meanwhile.
     Suspend(Duration),
 }
@@ -123,13 +129,13 @@ impl Nack {
         matches!(self.action, NackAction::Defer(_))
     }
 
-    /// The pause that was passed to [`Self::retry_after`], or that an open breaker needs.
+    /// The pause that was passed to [`Self::retry_after`], or that an open breaker or an outage needs.
     #[doc(hidden)]
     #[must_use]
     pub const fn retry_pause(&self) -> Option<Duration> {
         match self.action {
             NackAction::Retry(pause) => pause,
-            NackAction::Suspend(pause) => Some(pause),
+            NackAction::Outage(pause) | NackAction::Suspend(pause) => Some(pause),
             NackAction::DeadLetter | NackAction::Defer(_) => None,
         }
     }
@@ -137,10 +143,10 @@ impl Nack {
 
 impl<E: Into<BoxError>> From<E> for Nack {
     /// Retries the event. If the cause is an open circuit breaker, defers the event until the
-    /// breaker allows calls again.
+    /// breaker allows calls again. An outage of the archive defers it too.
     fn from(error: E) -> Self {
-        let Diagnosis { failure, breaker_wait } = Diagnosis::of(error);
-        let action = breaker_wait.map_or(NackAction::Retry(None), NackAction::Suspend);
+        let Diagnosis { failure, wait } = Diagnosis::of(error);
+        let action = wait.unwrap_or(NackAction::Retry(None));
         Self { action, failure }
     }
 }
@@ -180,15 +186,15 @@ impl fmt::Display for Nack {
 /// What an error and its causes mean for an event.
 struct Diagnosis {
     failure: Failure,
-    /// If an open circuit breaker is among the causes, the time until it allows a call.
-    breaker_wait: Option<Duration>,
+    /// Set if an open circuit breaker or an outage of the archive is among the causes.
+    wait: Option<NackAction>,
 }
 
 impl Diagnosis {
     fn of<E: Into<BoxError>>(error: E) -> Self {
         let error = error.into();
         let mut text = error.to_string();
-        let mut breaker_wait = None;
+        let mut wait = None;
         let mut cause: Option<&(dyn StdError + 'static)> = Some(&*error);
         while let Some(error) = cause {
             let message = error.to_string();
@@ -196,11 +202,7 @@ impl Diagnosis {
             if !text.ends_with(&message) {
                 text = format!("{text}: {message}");
             }
-            if breaker_wait.is_none()
-                && let Some(Wait(pause)) = error.downcast_ref::<Wait>()
-            {
-                breaker_wait = Some(*pause);
-            }
+            wait = wait.or_else(|| wait_for(error));
             cause = error.source();
         }
 
@@ -208,12 +210,25 @@ impl Diagnosis {
         let untyped = [type_name::<&str>(), type_name::<String>(), type_name::<BoxError>()];
         let name = type_name::<E>();
         let error_type = if untyped.contains(&name) { "failed" } else { name };
-        Self { failure: Failure::new(error_type, text), breaker_wait }
+        Self { failure: Failure::new(error_type, text), wait }
     }
+}
+
+/// How an event waits for a cause that is not its fault.
+fn wait_for(cause: &(dyn StdError + 'static)) -> Option<NackAction> {
+    if let Some(Wait(pause)) = cause.downcast_ref::<Wait>() {
+        return Some(NackAction::Suspend(*pause));
+    }
+    cause.is::<ArchiveOutage>().then_some(NackAction::Outage(OUTAGE_PAUSE))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use quipu_client::{Effect, Error, ErrorCode, Retry, ServerError, TimeoutError};
+
     use super::*;
     use crate::breaker::{BreakerOpen, CallError};
 
@@ -232,6 +247,37 @@ mod tests {
         let text = "out of paper";
         for nack in [Nack::from(text), text.to_owned().into(), BoxError::from(text).into()] {
             assert_eq!(nack.failure, Failure::new("failed", text));
+        }
+    }
+
+    #[test]
+    fn an_outage_of_the_archive_uses_no_attempt_but_damage_does() {
+        for (code, is_failure) in
+            [(ErrorCode::ArchiveUnavailable, false), (ErrorCode::DataCorrupt, true)]
+        {
+            let rejection = Error::Server(Arc::new(ServerError {
+                code: Some(code),
+                code_text: String::new(),
+                name: String::new(),
+                message: String::new(),
+                effect: Effect::None,
+                retry: Retry::After(Duration::ZERO),
+                fields: BTreeMap::new(),
+                address: String::new(),
+            }));
+            let timeout = Error::Timeout(Arc::new(TimeoutError {
+                action: "read".to_owned(),
+                waited: Duration::ZERO,
+                attempts: 1,
+                effect: Effect::None,
+                last: Some(rejection.clone()),
+            }));
+
+            for error in [rejection, timeout] {
+                let nack = Nack::from(anyhow::Error::from(error));
+                assert_eq!(nack.is_failure(), is_failure, "{nack}");
+                assert!(!nack.is_deferral(), "a flow would conclude that there was no effect");
+            }
         }
     }
 

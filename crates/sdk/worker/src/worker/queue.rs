@@ -266,7 +266,9 @@ where
                 Settlement { pause: pause.map(bounded), ..locked.receipt.nack() }
             }
             NackAction::DeadLetter => locked.receipt.reject(),
-            NackAction::Defer(pause) => locked.receipt.defer(bounded(pause)),
+            NackAction::Defer(pause) | NackAction::Outage(pause) => {
+                locked.receipt.defer(bounded(pause))
+            }
             NackAction::Suspend(pause) => {
                 let mut resume_at = self.resume_at.lock();
                 *resume_at = resume_at.max(Instant::now() + bounded(pause));
