@@ -63,7 +63,13 @@ def test_a_delivery_runs_decoding_middleware_and_the_handler_in_this_thread(bus,
 
 @pytest.mark.quick
 @pytest.mark.parametrize(
-    "error, verdict", [(KeyError("x"), "nack"), (quipu.Reject("x"), "reject"), (quipu.Defer(1), "defer")]
+    "error, verdict",
+    [
+        (KeyError("x"), "nack"),
+        (quipu.Reject("x"), "reject"),
+        (quipu.Defer(1), "defer"),
+        (quipu.QuipuError({"title": "ARCHIVE_UNAVAILABLE", "status": 503, "detail": "x"}), "defer"),
+    ],
 )
 def test_the_success_of_one_queue_does_not_hide_the_verdict_of_another(bus, error, verdict):
     @bus.queue("first").on

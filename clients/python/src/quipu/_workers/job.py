@@ -19,7 +19,7 @@ Kind = Literal[
     "done",
     "failed",  # It uses a delivery or an attempt.
     "rejected",
-    "deferred",  # The handler has asked for it, or has not started.
+    "deferred",  # The handler has asked for it, has not started, or could not read the archive.
     "suspended",  # A circuit breaker is open. The handler may have had an effect before it met the breaker.
     "interrupted",  # The handler has started, and was ended through no fault of its own.
     "abandoned",  # Nothing is reported, so the lock expires.

@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from .. import _trace
-from .._errors import Defer, Reject, Retry, log
+from .._errors import Defer, QuipuError, Reject, Retry, log
 from .._events.ids import handled
 from . import django
 from .breaker import CircuitBreakerOpenError
@@ -23,6 +23,8 @@ from .registry import Invocation, Registry
 
 # The seconds that a cancelled coroutine gets for its cleanup.
 END_TIMEOUT = 1.0
+# The seconds that an event waits after its handler could not read the archive.
+OUTAGE_PAUSE = 5.0
 INTERRUPTED = Outcome("interrupted", "the handler was cancelled", "CancelledError")
 
 Resolve = Callable[[Awaitable[Any]], Awaitable[Any]]
@@ -112,6 +114,9 @@ def _outcome_of(job: Job, error: BaseException) -> Outcome:
             return replace(failure(error, "suspended"), pause=error.pause)
         case Defer():
             return Outcome("deferred", pause=error.pause)
+        case QuipuError(code="ARCHIVE_UNAVAILABLE"):
+            log.warning("%s waits: %s", job.name, error)
+            return replace(failure(error, "deferred"), pause=OUTAGE_PAUSE)
         case Reject():
             outcome = replace(_explained(error), kind="rejected", metadata=error.metadata)
             log.warning("%s is rejected: %s", job.name, outcome.error)
