@@ -82,6 +82,10 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         "recovered as cluster {cluster}. Now start the recovered nodes, restart services that \
          were connected to the old cluster{further_steps}"
     ));
+    // The surviving metadata may be older than the archive.
+    output::note(
+        "if the cluster has an archive, run quipu archive verify, and then quipu archive claim",
+    );
     Ok(())
 }
 

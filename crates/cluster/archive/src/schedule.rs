@@ -216,7 +216,8 @@ impl Archiver {
 
         if result.is_ok() {
             let is_settled = !is_copied && *state.unsettled_until.lock() <= began_at;
-            let trimmed = is_settled.then_some(trimmed);
+            let is_intact = state.damage.lock().as_ref().is_none_or(|it| it.was_thorough);
+            let trimmed = (is_settled && is_intact).then_some(trimmed);
             *state.last_sweep.lock() = LastSweep { at: began_at, trimmed };
         }
         self.finish("sweep", Some(partition), &state.sweeps, &result);

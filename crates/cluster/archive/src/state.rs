@@ -85,7 +85,7 @@ impl LastSweep {
     }
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub(crate) url: String,
     pub(crate) end: Offset,
@@ -103,7 +103,7 @@ pub(crate) struct PartitionState {
     pub(crate) last_sweep: Mutex<LastSweep>,
     /// Until then, a write that has failed is expected to arrive in the bucket.
     pub(crate) unsettled_until: Mutex<Duration>,
-    /// The last damaged object that a verification has found.
+    /// The last damaged object that a verification or a sweep has found.
     pub(crate) damage: Mutex<Option<Damage>>,
 }
 
@@ -117,6 +117,15 @@ impl PartitionState {
             last_sweep: Mutex::new(LastSweep { at: now, trimmed: None }),
             unsettled_until: Mutex::new(unsettled_until),
             damage: Mutex::default(),
+        }
+    }
+
+    /// Records a sweep's finding, unless that would hide damage that no sweep can find again.
+    pub(crate) fn report_missing(&self, url: String, end: Offset, log_start: Offset) {
+        let mut damage = self.damage.lock();
+        let is_kept = damage.as_ref().is_some_and(|it| it.was_thorough && log_start < it.end);
+        if !is_kept {
+            *damage = Some(Damage { url, end, was_thorough: false });
         }
     }
 

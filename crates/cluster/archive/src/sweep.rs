@@ -5,12 +5,15 @@
 //!
 //! An object whose version the section has not reached is *foreign*: it is from a copy of the
 //! cluster, or from a history that `quipu recover` has lost. It is deleted too.
+//!
+//! A sweep first looks for named objects that are missing. It keeps every object that has some of
+//! their retained offsets, because that may be the only copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
 use quipu_bucket::{ListedObject, Listing};
-use quipu_partition::archive::{CatalogRef, Entry, ObjectName, Section};
+use quipu_partition::archive::{ArchiveError, CatalogRef, Entry, ObjectName, Section};
 use quipu_shard::Shard;
 use quipu_types::{Offset, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -19,6 +22,7 @@ use crate::archiver::Archiver;
 use crate::error::{ArchiverError, Result};
 use crate::folder::Folder;
 use crate::owned::Owned;
+use crate::verify::ObjectFault;
 
 /// How many objects are deleted after one check of the owner tokens.
 pub(crate) const DELETIONS_PER_CHECK: usize = 1_000;
@@ -45,7 +49,8 @@ impl Garbage {
 #[derive(Clone, Copy)]
 pub(crate) enum HeldObjects {
     Keep,
-    /// An erasure does not search trimmed objects, so none may remain.
+    /// An erasure does not search trimmed objects, so none may remain. Nor may the copies of a
+    /// missing object, so the sweep fails while one is missing.
     Delete,
 }
 
@@ -56,7 +61,11 @@ struct Scan {
     listing: Option<Listing>,
     /// Objects from this version on may still be named.
     version: u64,
-    live: BTreeSet<ObjectName>,
+    log_start: Offset,
+    catalog: Option<ObjectName>,
+    retained: BTreeMap<ObjectName, Entry>,
+    /// The retained entries whose objects may be missing, oldest first.
+    missing: Vec<Entry>,
     /// The newest replaced catalogs so far. Their names are ordered by version.
     old_catalogs: BTreeMap<ObjectName, ListedObject>,
     /// The objects with the highest versions above `version`. They are foreign, or new uploads.
@@ -73,18 +82,43 @@ impl Scan {
         let catalog = folder.read_catalog(section).await?;
         let entries = catalog.entries().iter().chain(section.entries());
         let retained = entries.filter(|entry| entry.end > log_start);
-        let mut live: BTreeSet<ObjectName> = retained.map(Entry::name).collect();
-        live.extend(section.catalog().map(CatalogRef::name));
+        let retained = retained.map(|entry| (entry.name(), *entry)).collect();
 
         let listing = Some(folder.list());
         Ok(Self {
             folder,
             listing,
             version,
-            live,
+            log_start,
+            catalog: section.catalog().map(CatalogRef::name),
+            retained,
+            missing: Vec::new(),
             old_catalogs: BTreeMap::new(),
             later: BTreeSet::new(),
         })
+    }
+
+    /// Finds the retained objects that are not listed with their sizes. This takes a listing of its
+    /// own, because the result is needed before the first deletion.
+    async fn list_missing(&mut self) -> Result<()> {
+        let mut unlisted: BTreeSet<ObjectName> = self.retained.keys().copied().collect();
+        let mut listing = self.folder.list();
+        while let Some(object) = listing.try_next().await? {
+            let Some(name) = self.folder.parse(&object.name) else { continue };
+            if self.retained.get(&name).map(Entry::object_bytes) == Some(object.bytes) {
+                unlisted.remove(&name);
+            }
+        }
+
+        self.missing = unlisted.iter().map(|name| self.retained[name]).collect();
+        Ok(())
+    }
+
+    /// Whether the object has retained offsets of a missing one.
+    fn overlaps_missing(&self, name: ObjectName) -> bool {
+        let ObjectName::Log { start, end, .. } = name else { return false };
+        let first = self.missing.partition_point(|entry| entry.end <= start);
+        end > self.log_start && self.missing.get(first).is_some_and(|entry| entry.start < end)
     }
 
     /// The next objects to delete, or `None` at the end.
@@ -104,6 +138,11 @@ impl Scan {
     /// Returns the object if it is garbage, or the old catalog that it displaces.
     fn visit(&mut self, object: ListedObject) -> Option<ListedObject> {
         let name = self.folder.parse(&object.name)?;
+        let is_named = self.catalog == Some(name) || self.retained.contains_key(&name);
+        if is_named || self.overlaps_missing(name) {
+            return None;
+        }
+
         if name.version() > self.version {
             self.later.insert((name.version(), name));
             if self.later.len() > FOREIGN_MAX {
@@ -111,7 +150,7 @@ impl Scan {
             }
         }
 
-        if name.version() >= self.version || self.live.contains(&name) {
+        if name.version() >= self.version {
             return None;
         }
         if matches!(name, ObjectName::Log { .. }) {
@@ -146,7 +185,24 @@ impl Owned<'_> {
         section.drop_trimmed(start);
         self.commit(section).await?;
 
-        Scan::new(self.folder.clone(), &self.section, self.section.version(), start).await
+        let version = self.section.version();
+        let scan = Scan::new(self.folder.clone(), &self.section, version, start).await;
+        if let Err(ArchiverError::Load(ArchiveError::Damaged { url, .. })) = &scan
+            && let Some(&catalog) = self.section.catalog()
+        {
+            self.report_missing(url.clone(), catalog.end).await?;
+        }
+        scan
+    }
+
+    /// Fails on a deposed leader, whose successor may have rightly deleted the object.
+    async fn report_missing(&mut self, url: String, end: Offset) -> Result<()> {
+        let unchanged = self.section.clone();
+        self.commit(unchanged).await?;
+
+        let log_start = self.handle.progress().log_start();
+        self.archiver.state(self.handle.id()).report_missing(url, end, log_start);
+        Ok(())
     }
 }
 
@@ -154,21 +210,61 @@ impl Archiver {
     /// Sweeps a partition. Its uploads continue during the deletions.
     pub(crate) async fn sweep(&self, partition: PartitionId, held: HeldObjects) -> Result<()> {
         let _slot = self.sweep_slots.acquire().await.expect("the semaphore is never closed");
-        loop {
+        let fault = loop {
             let mut owned = self.own(partition).await?;
             let mut scan = owned.begin_sweep(held).await?;
             let shard = owned.led.shard.clone();
             drop(owned);
 
+            let fault = Box::pin(self.update_damage(&mut scan)).await?;
             self.delete_garbage(&shard, &mut scan).await?;
             let had_foreign = self.delete_foreign(scan).await?;
             if !had_foreign {
-                break;
+                break fault;
             }
+        };
+
+        if matches!(held, HeldObjects::Delete)
+            && let Some(ObjectFault { url, reason, .. }) = fault
+        {
+            return Err(ArchiveError::Damaged { url, cause: reason }.into());
         }
 
         // The deletions come first, because a full bucket accepts no new catalog.
         self.shorten_catalog(partition).await
+    }
+
+    /// Reports and returns the newest missing object, or withdraws an earlier report.
+    async fn update_damage(&self, scan: &mut Scan) -> Result<Option<ObjectFault>> {
+        let partition = scan.folder.partition;
+        let state = self.state(partition);
+        let earlier = state.damage.lock().clone();
+
+        let Some(fault) = self.find_missing(scan).await? else {
+            // A verification may have found damage that is newer than the listing.
+            state.damage.lock().take_if(|it| !it.was_thorough && earlier.as_ref() == Some(&*it));
+            return Ok(None);
+        };
+
+        let mut owned = self.own(partition).await?;
+        owned.report_missing(fault.url.clone(), fault.end).await?;
+        Ok(Some(fault))
+    }
+
+    /// Confirms the newest missing object, because a listing is not atomic. Older ones count as
+    /// missing without a request for each, which at worst delays a deletion.
+    async fn find_missing(&self, scan: &mut Scan) -> Result<Option<ObjectFault>> {
+        scan.list_missing().await?;
+
+        let handle = self.led(scan.folder.partition)?.hosted.handle;
+        while let Some(&entry) = scan.missing.last() {
+            let fault = self.verify_object(&scan.folder, &handle, &entry, false).await?;
+            if fault.is_some() {
+                return Ok(fault);
+            }
+            scan.missing.pop();
+        }
+        Ok(None)
     }
 
     async fn delete_garbage(&self, shard: &Shard, scan: &mut Scan) -> Result<()> {
@@ -229,6 +325,7 @@ impl Archiver {
         let log_start = hosted.handle.progress().log_start();
         let folder = Folder::of(&self.node, partition)?;
         let mut scan = Scan::new(folder, &hosted.archive(), u64::MAX, log_start).await?;
+        Box::pin(self.find_missing(&mut scan)).await?;
 
         let mut garbage = Garbage::default();
         while let Some(page) = scan.next_page().await? {
@@ -306,6 +403,44 @@ mod tests {
         let mut scan = Scan::new(folder.clone(), &section, 1, Offset::ZERO).await.unwrap();
         assert_eq!(scan.next_page().await.unwrap(), None);
         assert_eq!(scan.foreign_paths(2), [log(3), log(1 << 32)]);
+    }
+
+    #[tokio::test]
+    async fn a_retained_object_is_missing_unless_it_is_listed_with_its_size() {
+        let bucket = MemoryBucket::default();
+        let folder = Folder::in_memory(&bucket);
+        let section = stored_section(&folder).await;
+
+        for (bytes, missing) in [(199, vec![entry(10), entry(20)]), (200, vec![entry(10)])] {
+            bucket.insert(&folder.path(entry(20).name()), vec![0_u8; bytes].into());
+
+            let mut scan = Scan::new(folder.clone(), &section, 1, Offset::new(10)).await.unwrap();
+            scan.list_missing().await.unwrap();
+            assert_eq!(scan.missing, missing);
+        }
+    }
+
+    #[tokio::test]
+    async fn objects_with_retained_offsets_of_a_missing_one_are_kept() {
+        let bucket = MemoryBucket::default();
+        let folder = Folder::in_memory(&bucket);
+        let section = stored_section(&folder).await;
+        bucket.insert(&folder.path(entry(20).name()), vec![0_u8; 200].into());
+
+        let log = |start, version| folder.path(Entry { version, ..entry(start) }.name());
+        for start in [0, 5, 6, 10, 19, 20] {
+            bucket.insert(&log(start, 1), Bytes::new());
+            bucket.insert(&log(start, 3), Bytes::new());
+        }
+
+        // The offsets from 15 to 19 are retained and missing.
+        let mut scan = Scan::new(folder.clone(), &section, 2, Offset::new(15)).await.unwrap();
+        scan.list_missing().await.unwrap();
+
+        let page = scan.next_page().await.unwrap().unwrap();
+        let garbage: BTreeSet<String> = page.into_iter().map(|object| object.name).collect();
+        assert_eq!(garbage, BTreeSet::from([log(0, 1), log(5, 1), log(20, 1)]));
+        assert_eq!(scan.foreign_paths(2), [log(0, 3), log(5, 3), log(20, 3)]);
     }
 
     #[tokio::test]

@@ -117,7 +117,7 @@ impl Archiver {
         Ok(fault.filter(|fault| fault.end > handle.progress().log_start()))
     }
 
-    async fn verify_object(
+    pub(crate) async fn verify_object(
         &self,
         folder: &Folder,
         handle: &PartitionHandle,
