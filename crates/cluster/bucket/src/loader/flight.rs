@@ -186,7 +186,7 @@ impl Task {
         // Only the missed pieces are pinned. The cache has the rest of a run, and may evict it.
         let loaded = outcome.as_deref().unwrap_or_default();
         let missed = self.flight.missed_among(loaded);
-        let first_use = missed.first().or(loaded.first()).map(|piece| piece.first_use());
+        let first_use = missed.first().or_else(|| loaded.first()).map(|piece| piece.first_use());
         shrink_memory(&mut memory, missed.iter().map(|piece| piece.memory_bytes()).sum());
 
         // A waiting reader pins them itself. For one that polls, this task pins them, and keeps
