@@ -37,14 +37,22 @@ impl Target {
             return (429, String::new());
         }
 
-        let mut lines = body.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let mut lines =
+            body.lines().map(|line| serde_json::from_str::<Value>(line).expect("a line is JSON"));
         if path != "/_bulk" {
-            return (accept(&mut self.posted, &lines.next().unwrap()["value"]), String::new());
+            return (
+                accept(&mut self.posted, &lines.next().expect("a request has a line")["value"]),
+                String::new(),
+            );
         }
 
         let mut items = Vec::new();
         for document in lines.skip(1).step_by(2) {
-            let value: Value = document["value_text"].as_str().unwrap().parse().unwrap();
+            let value: Value = document["value_text"]
+                .as_str()
+                .expect("the value is text")
+                .parse()
+                .expect("the text is JSON");
             items.push(json!({"index": {"status": accept(&mut self.indexed, &value)}}));
         }
         (200, json!({"items": items}).to_string())
@@ -52,7 +60,7 @@ impl Target {
 }
 
 fn accept(accepted: &mut Vec<u64>, value: &Value) -> u16 {
-    let number = value[0].as_u64().unwrap();
+    let number = value[0].as_u64().expect("a value starts with its number");
     if number >= FIRST_BAD {
         return 500;
     }
@@ -86,12 +94,15 @@ impl Scene {
             let mut response = (0, String::new());
             shared.send_modify(|target| response = target.respond(uri.path(), &body));
             let headers = [("retry-after", shared.borrow().retry_after_seconds.to_string())];
-            (StatusCode::from_u16(response.0).unwrap(), headers, response.1)
+            (StatusCode::from_u16(response.0).expect("the status is valid"), headers, response.1)
         };
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
         let router: axum::Router = axum::Router::new().fallback(receive);
-        let server = spawn_owned(async move { axum::serve(listener, router).await.unwrap() });
+        let server =
+            spawn_owned(
+                async move { axum::serve(listener, router).await.expect("the server runs") },
+            );
 
         let operator = Operator::of(&cluster)?;
         Ok(Self { client, operator, target, url, _server: server, _cluster: cluster })
