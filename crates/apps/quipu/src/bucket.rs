@@ -11,8 +11,10 @@ use anyhow::Context;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use quipu_bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, ListedObject, Listing};
 use quipu_objects::{Entry, Error, ErrorKind, Objects};
+use quipu_server::bucket::{
+    Bucket, BucketError, BucketErrorKind, BucketFuture, ListedObject, Listing,
+};
 use quipu_server::config::Config;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OnceCell, Semaphore};
@@ -197,7 +199,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use quipu_bucket::MemoryBucket;
+    use quipu_server::bucket::MemoryBucket;
 
     use super::*;
 

@@ -13,6 +13,7 @@
 //!   restore itself.
 //! - Start reading at [`Node`].
 
+mod archive_searches;
 mod bounds;
 pub mod calls;
 mod commits;

@@ -14,8 +14,8 @@ use quipu_runtime::{Clock, Deadline, TaskGroup};
 use quipu_shard::{Shard, Shards};
 use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs};
 
+use crate::archive_searches::ArchiveSearches;
 use crate::elections::Elections;
-use crate::first_unread::ArchiveSearches;
 use crate::freshness::{Delay, Freshness};
 use crate::metrics::NodeMetrics;
 use crate::trusted_time::TrustedTime;
@@ -89,7 +89,7 @@ async fn confirm_replica(node: Weak<Node>, miss: Miss) -> bool {
 
     node.confirm_image(deadline).await
         && node.own_bounds(partition, deadline).await.is_ok()
-        && node.own_partition(partition).is_some_and(|owner| miss.is_from(&owner))
+        && node.own_partition(partition).is_some_and(|owner| owner.is_source_of(&miss))
 }
 
 impl Node {

@@ -43,6 +43,7 @@ use config::Config;
 use progress::StartProgress;
 use startup::{HttpPort, HttpPorts};
 
+pub use quipu_bucket as bucket;
 pub use quipu_listener::build_digest;
 pub use quipu_listener::kafka::reference as kafka_reference;
 pub use quipu_metadata::Setting as TopicSetting;

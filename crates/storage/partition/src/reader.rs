@@ -18,7 +18,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, OffsetGaps, PartitionId, Progress, QueueId, TimestampMs};
 use tokio::sync::watch;
 
-use crate::archive::{ArchiveHold, ColdLog, Section, SharedArchive};
+use crate::archive::{ArchiveHold, ColdLog, Miss, Section, SharedArchive};
 use crate::error::ReadError;
 use crate::floor::{Floor, Held, HeldByStream};
 use crate::retention::{self, SealRule};
@@ -103,6 +103,12 @@ impl PartitionHandle {
     #[must_use]
     pub fn released_end(&self) -> Offset {
         self.archive.released_end()
+    }
+
+    /// Whether the read was of this copy of the partition. A node can have two during a move.
+    #[must_use]
+    pub fn is_source_of(&self, miss: &Miss) -> bool {
+        Arc::ptr_eq(miss.archive(), &self.archive)
     }
 
     /// The first retained offset that this replica reads from its segments.

@@ -26,9 +26,8 @@ mod plan;
 mod plant;
 mod route;
 mod run;
-mod world;
+pub(crate) mod world;
 
 pub(crate) use env::ArchiveSimEnv;
 pub use plant::Plant;
 pub use run::{run_seed, run_seeds};
-pub(crate) use world::World;

@@ -53,10 +53,9 @@ mod run;
 mod stream_client;
 mod tap;
 mod trouble;
-mod world;
+pub(crate) mod world;
 
 pub use crate::l1::{Census, Event};
 pub(crate) use broker_env::BrokerSimEnv;
 pub use plant::Plant;
 pub use run::{run_seed, run_seeds};
-pub(crate) use world::World;

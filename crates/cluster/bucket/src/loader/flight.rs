@@ -82,7 +82,7 @@ impl Failure {
     }
 
     pub(super) fn damaged_url(&self, owner: &PartitionHandle) -> Option<&str> {
-        let is_needed = self.is_damage() && self.miss.is_from(owner);
+        let is_needed = self.is_damage() && owner.is_source_of(&self.miss);
         self.damaged_url.as_deref().filter(|_| is_needed)
     }
 }

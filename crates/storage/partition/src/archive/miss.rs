@@ -13,7 +13,6 @@ use super::entry::Entry;
 use super::piece::{Content, Directory, Piece, PieceKey};
 use super::section::Section;
 use super::shared::SharedArchive;
-use crate::reader::PartitionHandle;
 
 /// The archived part of a partition. Unlike a handle, it keeps no file open.
 #[derive(Debug)]
@@ -148,10 +147,8 @@ impl Miss {
         !is_trimmed && !is_replaced && !self.log.is_closed()
     }
 
-    /// Whether the read was of this copy of the partition. A node can have two during a move.
-    #[must_use]
-    pub fn is_from(&self, handle: &PartitionHandle) -> bool {
-        Arc::ptr_eq(&self.log.state, &handle.archive)
+    pub(crate) fn archive(&self) -> &Arc<SharedArchive> {
+        &self.log.state
     }
 
     /// The same miss without its pins, for keeping it for a long time.

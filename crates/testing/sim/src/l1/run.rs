@@ -17,11 +17,12 @@ use super::entropy::seed_thread;
 use super::plant::Plant;
 use super::run_context::RunContext;
 use super::world::World;
+use crate::archive::world::World as ArchiveWorld;
+use crate::l2::world::World as L2World;
 use crate::panics::caught;
 use crate::planted::Planted;
 use crate::seeds::{Failure, Layer, run_all};
 use crate::trace::Trace;
-use crate::{archive, l2};
 
 /// Real-time limit of a run. Most runs take a fraction of a second, but a run whose tasks keep
 /// waking each other would never end.
@@ -95,8 +96,8 @@ fn simulate(
         let context = RunContext::new(trace, plant);
         match layer {
             Layer::L0 | Layer::L1 => Box::pin(World::new(seed, context.clone()).run()).await,
-            Layer::Archive => Box::pin(archive::World::new(seed, context.clone()).run()).await,
-            Layer::L2 => Box::pin(l2::World::new(seed, context.clone()).run()).await,
+            Layer::Archive => Box::pin(ArchiveWorld::new(seed, context.clone()).run()).await,
+            Layer::L2 => Box::pin(L2World::new(seed, context.clone()).run()).await,
         }
         context
     });
