@@ -1,11 +1,15 @@
 //! When an erasure is complete, no object has the key, even if an upload was in flight.
 
-use anyhow::{Result, ensure};
-use quipu_client::{ErasureReceipt, NewRecord};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use quipu_client::{ErasureReceipt, NewRecord, NewTopic};
 use quipu_testkit::until;
 
 use super::history::{BEFORE_PUT, CATALOG_OBJECTS, TOPIC};
-use super::rig::{Rig, WAIT, an_hour_ago};
+use super::owners::{claim, recover_from};
+use super::rig::{Rig, WAIT, an_hour_ago, archived};
 use crate::backup::erase::{MARKER, marked};
 
 async fn publish_marker(rig: &Rig) -> Result<()> {
@@ -138,4 +142,67 @@ async fn an_erasure_deletes_the_late_upload_of_a_deleted_topic() -> Result<()> {
 
     wait_complete(&rig).await?;
     check_unmarked(&rig)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: many uploads and a recovery"]
+async fn an_erasure_deletes_the_objects_of_a_partition_that_a_recovery_has_emptied() -> Result<()> {
+    let mut rig = Rig::start(&["archive.check-interval=200ms"]).await?;
+    let topic = NewTopic::new(TOPIC).partitions(1).replication(1);
+    rig.client.admin().create_topic(archived(topic)).await?;
+
+    // The marker's object gets a version that the emptied partition does not reach.
+    rig.fill_catalog().await?;
+    publish_marker(&rig).await?;
+    rig.wait_released(TOPIC).await?;
+
+    let survivor = rig.steady_leader().await? % 3 + 1;
+    rig.cluster.node(survivor).terminate(WAIT).await?;
+    for node in (1..=3).filter(|node| *node != survivor) {
+        rig.cluster.retire(node)?;
+    }
+    recover_from(&mut rig, survivor).await?;
+    rig.check_history(0..0).await?;
+
+    start_erasure(&rig, MARKER).await?;
+    wait_blocked(&rig, |receipt| has_status(receipt, survivor, "run quipu archive claim")).await?;
+    ensure!(marked(&rig.bucket.path())?.len() == 1, "the object was deleted before the claim");
+
+    claim(&rig).await?;
+    wait_complete(&rig).await?;
+    check_unmarked(&rig)
+}
+
+/// The same object with another random part, as another upload of its batches would be named.
+fn other_upload_of(object: &Path) -> Result<PathBuf> {
+    let path = object.with_extension("").display().to_string();
+    let (start, random) = path.rsplit_once('-').context("the name has no random part")?;
+    Ok(format!("{start}-{}.log", "1".repeat(random.len())).into())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: a restart and two sweeps"]
+async fn a_sweep_reports_a_missing_object_and_keeps_its_copy_while_an_erasure_waits() -> Result<()>
+{
+    let mut rig = Rig::with_topic(1, &["archive.check-interval=200ms"]).await?;
+    publish_marker(&rig).await?;
+    rig.extend(1..4).await?;
+    let object = rig.objects(TOPIC).await?.remove(0);
+    let url = object.display().to_string();
+    let copy = other_upload_of(&object)?;
+
+    // A node sweeps soon after its start.
+    rig.cluster.node(1).terminate(WAIT).await?;
+    fs::rename(&object, &copy)?;
+    rig.cluster.start_all()?;
+    rig.wait_reported(1, &url).await?;
+
+    start_erasure(&rig, MARKER).await?;
+    wait_blocked(&rig, |receipt| has_status(receipt, 1, &url)).await?;
+    fs::rename(&copy, &object).context("the only copy was deleted")?;
+
+    wait_complete(&rig).await?;
+    check_unmarked(&rig)?;
+    rig.cluster.wait_healthy().await?;
+    rig.check_history(1..4).await
 }

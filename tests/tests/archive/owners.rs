@@ -60,7 +60,17 @@ async fn check_refuses_to_delete(operator: &Operator, objects: &[PathBuf]) -> Re
     Ok(())
 }
 
-async fn claim(rig: &Rig) -> Result<()> {
+/// Forms a cluster from the only node that is left, which must be stopped.
+pub(super) async fn recover_from(rig: &mut Rig, survivor: u64) -> Result<()> {
+    let done = recover(&[&data(&mut rig.cluster, survivor)], &["--yes"], None)?;
+    ensure!(done.status.success(), "{}", said(&done));
+
+    rig.cluster.start_all()?;
+    rig.client = until("the recovered node", WAIT, || rig.cluster.client()).await?;
+    rig.wait_reported(survivor, CONFLICT).await
+}
+
+pub(super) async fn claim(rig: &Rig) -> Result<()> {
     until("the claim", WAIT, || rig.operate("archive claim --yes")).await.map(drop)
 }
 
@@ -96,11 +106,7 @@ async fn a_recovered_cluster_reads_its_archive_and_keeps_the_rest_until_a_claim(
     rig.extend(0..4).await?;
     let unknown = Box::pin(lose_the_newer_nodes(&mut rig)).await?;
 
-    let done = recover(&[&data(&mut rig.cluster, 3)], &["--yes"], None)?;
-    ensure!(done.status.success(), "{}", said(&done));
-    rig.cluster.start_all()?;
-    rig.client = until("the recovered node", WAIT, || rig.cluster.client()).await?;
-    rig.wait_reported(3, CONFLICT).await?;
+    recover_from(&mut rig, 3).await?;
     rig.check_history(0..4).await?;
 
     let plan = rig.operate("archive claim --dry-run -o json").await?.json()?;
