@@ -328,6 +328,8 @@ def the_admin_client_of_java_sets_and_reads_the_settings_and_the_tiered_offsets(
         names = ["earliest", "earliest-local", "latest-tiered", "earliest-pending-upload", "latest"]
         return [int(it.split()[0]) for it in site.run(["admin", "offsets", TOPIC, *names])]
 
+    # On a disk that is 80 % full, a node releases segments early, unless it cannot check their objects.
+    site.proxy.rule = lambda request: Fault.UNAVAILABLE if request.operation == "head" else None
     configure("create", "remote.storage.enable=true", "local.retention.ms=3600000", "segment.ms=10000")
     assert_equal(offsets(), [0, 0, -1, -1, 0])
     records = write(site, TOPIC, [0], 100)
@@ -339,6 +341,7 @@ def the_admin_client_of_java_sets_and_reads_the_settings_and_the_tiered_offsets(
     until("the upload", lambda: archive_end(*site.partitions(TOPIC)) == 100)
     assert_equal(offsets(), [0, 0, 99, 100, 100])
 
+    site.proxy.heal()
     configure("alter", "local.retention.ms=-2", "local.retention.bytes=0")
     site.wait_released(TOPIC)
     configure("alter", "remote.storage.enable=false", "remote.log.delete.on.disable=false")
