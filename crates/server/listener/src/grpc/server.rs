@@ -6,6 +6,7 @@ use quipu_broker::Gate;
 use quipu_connections::{ConnectionLayer, Port, WithMessages};
 use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
+use quipu_proto::v1::archive_server::ArchiveServer;
 use quipu_proto::v1::backup_server::BackupServer;
 use quipu_proto::v1::cluster_server::ClusterServer;
 use quipu_proto::v1::erase_server::EraseServer;
@@ -97,6 +98,7 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     // Each generated server type only supplies its name, so `()` stands in for its implementation.
     let access = MethodService::<AccessServer<()>>::new(&methods, &shared);
     let admin = MethodService::<AdminServer<()>>::new(&methods, &shared);
+    let archive = MethodService::<ArchiveServer<()>>::new(&methods, &shared);
     let backup = MethodService::<BackupServer<()>>::new(&methods, &shared);
     let cluster = MethodService::<ClusterServer<()>>::new(&methods, &shared);
     let erase = MethodService::<EraseServer<()>>::new(&methods, &shared);
@@ -117,6 +119,7 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
         .add_service(Authenticated::new(gate, WithMessages(streams)))
         .add_service(Authenticated::new(gate, access))
         .add_service(Authenticated::new(gate, admin))
+        .add_service(Authenticated::new(gate, archive))
         .add_service(Authenticated::new(gate, cluster))
         .add_service(Authenticated::new(gate, erase))
         .add_service(Authenticated::new(gate, groups))
