@@ -15,9 +15,8 @@ use crate::history::{Call, Failure, Outcome, Polled, Session};
 const PACE: Duration = Duration::from_millis(25);
 /// How long a node may wait for new records.
 const WAIT_MS: u32 = 50;
-/// One in `RANDOM_NODE_ONE_IN` fetches goes to a random node, and one in `REWIND_ONE_IN` rewinds to an earlier offset.
+/// One in this many fetches goes to a random node.
 const RANDOM_NODE_ONE_IN: u64 = 48;
-const REWIND_ONE_IN: u64 = 96;
 /// Number of records to rewind.
 const REWIND_RECORDS: u64 = 300;
 
@@ -30,6 +29,17 @@ pub(super) enum Rewind {
     Anywhere,
     /// It stays at the end of the log, and skips the records that it cannot read immediately.
     Never,
+}
+
+impl Rewind {
+    /// One in this many fetches rewinds.
+    const fn one_in(self) -> u64 {
+        match self {
+            // Even on a slow machine, it must read released records during each outage.
+            Self::Anywhere => 8,
+            Self::Short | Self::Never => 96,
+        }
+    }
 }
 
 /// Reads all partitions.
@@ -55,7 +65,7 @@ impl Fetcher {
                 _ = pace.tick() => {}
             }
             let position = positions.entry(place.clone()).or_default();
-            if self.rng.below(REWIND_ONE_IN) == 0 {
+            if self.rng.below(self.rewind.one_in()) == 0 {
                 *position = match self.rewind {
                     Rewind::Short => position.saturating_sub(REWIND_RECORDS),
                     Rewind::Anywhere => self.rng.below(*position + 1),
