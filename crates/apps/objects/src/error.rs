@@ -37,6 +37,8 @@ type Cause = dyn std::error::Error + 'static;
 /// respond with a whole web page.
 const CAUSE_CHARS_MAX: usize = 300;
 const FULL: (ErrorKind, &str) = (ErrorKind::Full, "free some space there, or use another location");
+const SERVER_FAILED: (ErrorKind, &str) =
+    (ErrorKind::Unavailable, "check the S3 server and its free space, and retry");
 
 impl Error {
     pub fn kind(&self) -> ErrorKind {
@@ -69,6 +71,8 @@ impl Error {
             classify_io(cause.kind())
         } else if chain().any(|cause| cause.is::<object_store::path::Error>()) {
             (ErrorKind::Other, "Quipu writes no such name; remove or rename that file")
+        } else if code.is_none() && has_transient_status(&root_cause) {
+            SERVER_FAILED
         } else {
             classify_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
         };
@@ -80,7 +84,7 @@ impl Error {
         {
             format!("{} ({code})", message.trim_end_matches('.'))
         } else {
-            root_cause
+            root_cause.trim_end_matches([':', ' ']).to_owned()
         };
         let cause: String =
             full_cause.chars().filter(|it| !it.is_control()).take(CAUSE_CHARS_MAX).collect();
@@ -100,6 +104,12 @@ fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, after_tag) = xml.split_once(&format!("<{name}>"))?;
     let (text, _) = after_tag.split_once('<')?;
     Some(text)
+}
+
+/// A response to HEAD, or from a proxy, has only a status. `object_store` exposes it only as text.
+fn has_transient_status(cause: &str) -> bool {
+    let Some((_, rest)) = cause.split_once("status code: ") else { return false };
+    ["429", "500", "502", "503", "504"].iter().any(|status| rest.starts_with(status))
 }
 
 /// The code of a response without a body.
@@ -145,9 +155,7 @@ fn classify_s3(code: &str) -> (ErrorKind, &'static str) {
              s3:PutObject and s3:DeleteObject there",
         ),
         "QuotaExceeded" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded" => FULL,
-        "InternalError" | "ServiceUnavailable" | "SlowDown" | "RequestTimeout" => {
-            (ErrorKind::Unavailable, "check the S3 server and its free space, and retry")
-        }
+        "InternalError" | "ServiceUnavailable" | "SlowDown" | "RequestTimeout" => SERVER_FAILED,
         _ => (ErrorKind::Other, "check AWS_REGION and AWS_ENDPOINT_URL"),
     }
 }
@@ -167,5 +175,18 @@ mod tests {
             of("404: <Error><Code>NoSuchBucket</Code><Message>No bucket.</Message></Error>");
         assert_eq!(error.kind(), ErrorKind::NoLocation);
         assert!(error.to_string().contains("s3://acme/x: No bucket (NoSuchBucket); create"));
+    }
+
+    #[test]
+    fn an_overloaded_server_is_recognized_without_a_body() {
+        let of = |status: &str| {
+            let source = format!("Server returned non-2xx status code: {status}: ").into();
+            Error::of("read", "s3://acme/x", &object_store::Error::Generic { store: "S3", source })
+        };
+        assert_eq!(of("400 Bad Request").kind(), ErrorKind::Other);
+
+        let error = of("503 Service Unavailable");
+        assert_eq!(error.kind(), ErrorKind::Unavailable);
+        assert!(error.to_string().contains("Service Unavailable; check the S3 server"));
     }
 }
