@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use quipu_client::health::sentences;
 use quipu_client::{
-    End, NewTopic, NodeId, PartitionArchive, PartitionDescription, ShardId, TopicChange,
+    Client, End, NewTopic, NodeId, PartitionArchive, PartitionDescription, ShardId, TopicChange,
 };
 use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, failpoints, replicas, until};
 
@@ -144,13 +144,7 @@ impl Rig {
 
     /// Waits until a node reports a problem with this text.
     pub(super) async fn wait_reported(&self, node: u64, text: &str) -> Result<()> {
-        until(text, WAIT, async || {
-            let cluster = self.client.admin().describe_cluster_at(NodeId::new(node)).await?;
-            let problems = sentences(&cluster.problems);
-            ensure!(problems.iter().any(|problem| problem.contains(text)), "{problems:?}");
-            Ok(())
-        })
-        .await
+        wait_for_problem(&self.client, node, text).await
     }
 
     pub(super) async fn steady_leader(&self) -> Result<u64> {
@@ -205,6 +199,16 @@ impl Rig {
         ensure!(status.code().is_none(), "node {node} has exited by itself: {status}");
         self.cluster.node(node).start()
     }
+}
+
+pub(super) async fn wait_for_problem(client: &Client, node: u64, text: &str) -> Result<()> {
+    until(text, WAIT, async || {
+        let cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
+        let problems = sentences(&cluster.problems);
+        ensure!(problems.iter().any(|problem| problem.contains(text)), "{problems:?}");
+        Ok(())
+    })
+    .await
 }
 
 /// Parses `START-END-VERSION-RANDOM.log`.

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use quipu_client::NewTopic;
 use quipu_testkit::{Cluster, ClusterOptions, until};
 
-use super::history::{TOPIC, wait_deleted};
+use super::history::{TOPIC, wait_deleted, wait_for_problem};
 use super::rig::{Rig, WAIT, archived};
 use crate::backup::expect;
 use crate::cli::operator::Operator;
@@ -33,8 +33,8 @@ async fn start_copy(rig: &mut Rig) -> Result<Cluster> {
     rig.cluster.node(1).terminate(WAIT).await?;
     let dirs = [data(&mut rig.cluster, 1), data(&mut copy, 1)];
     ensure!(Command::new("cp").arg("-a").args(dirs).status()?.success());
-    rig.cluster.start_all()?;
-    rig.cluster.wait_healthy().await?;
+
+    // A copy that reaches the running original refuses to start.
     copy.start_all()?;
 
     // Until then, the copy would direct its clients to the original.
@@ -45,6 +45,8 @@ async fn start_copy(rig: &mut Rig) -> Result<Cluster> {
         Ok(())
     })
     .await?;
+
+    rig.cluster.start_all()?;
     Ok(copy)
 }
 
@@ -75,11 +77,13 @@ pub(super) async fn claim(rig: &Rig) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for tokens to expire, which the copy must renew in time"]
 async fn a_started_copy_of_the_disks_deletes_nothing_and_a_claim_ends_the_conflict() -> Result<()> {
-    let mut rig = Rig::with_topic(1, &["archive.check-interval=1s"]).await?;
+    let mut rig = Rig::with_topic(1, &["archive.check-interval=2s"]).await?;
     rig.extend(0..4).await?;
     let copy = Box::pin(start_copy(&mut rig)).await?;
     rig.wait_reported(1, CONFLICT).await?;
+    wait_for_problem(&copy.client().await?, 1, CONFLICT).await?;
 
     // Uploads continue. To the copy, this topic appears to be deleted.
     let unknown = archive_other_topic(&rig).await?;
@@ -100,7 +104,7 @@ async fn a_started_copy_of_the_disks_deletes_nothing_and_a_claim_ends_the_confli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: a recovery; a quick test has the same conflict with a copy"]
+#[ignore = "long: a recovery"]
 async fn a_recovered_cluster_reads_its_archive_and_keeps_the_rest_until_a_claim() -> Result<()> {
     let mut rig = Rig::with_topic(3, &[]).await?;
     rig.extend(0..4).await?;
