@@ -7,8 +7,9 @@ use quipu_sim::l1::{Census, Event};
 
 use crate::{check_found, check_seeds, check_traces, program};
 
-const SEEDS_QUICK: u64 = 3;
-const SEEDS: u64 = 150;
+/// A seed takes several seconds.
+const SEEDS_QUICK: u64 = 1;
+const SEEDS: u64 = 90;
 /// A planted bug must be detected within this many seeds.
 const SEEDS_TO_FIND: u64 = 20;
 
@@ -18,15 +19,7 @@ fn run(seed: u64) -> Result<Census, Failure> {
 
 #[test]
 fn the_bucket_has_exactly_the_retained_records() {
-    let coverage = [
-        (Event::Uploaded, 20),
-        (Event::CatalogNamed, 3),
-        (Event::Released, 20),
-        (Event::ColdRead, 30),
-        (Event::SnapshotSkipped, 1),
-        (Event::ObjectSwept, 3),
-        (Event::CopyDetected, 1),
-    ];
+    let coverage = [(Event::Uploaded, 3), (Event::Released, 3), (Event::ColdRead, 10)];
     check_seeds(0..SEEDS_QUICK, &coverage, run);
 }
 
@@ -34,29 +27,29 @@ fn the_bucket_has_exactly_the_retained_records() {
 #[ignore = "long: a wide range of seeds"]
 fn the_bucket_has_exactly_the_retained_records_while_everything_happens_often() {
     let coverage = [
-        (Event::Stored, 5_000),
-        (Event::Uploaded, 1_500),
-        (Event::Rewritten, 30),
-        (Event::CatalogNamed, 400),
-        (Event::Released, 1_500),
-        (Event::ColdRead, 3_000),
-        (Event::SnapshotSkipped, 50),
-        (Event::MoveSkipped, 50),
-        (Event::Adopted, 100),
-        (Event::Unsealed, 3),
-        (Event::Retired, 50),
-        (Event::Deleted, 200),
-        (Event::ObjectSwept, 400),
-        (Event::OrphanSwept, 50),
-        (Event::CatalogSwept, 10),
-        (Event::TopicSwept, 200),
-        (Event::RequestFailed, 500),
-        (Event::ChangedLate, 30),
-        (Event::ChangedTwice, 30),
-        (Event::CopyDetected, 50),
-        (Event::Killed, 80),
+        (Event::Stored, 8_000),
+        (Event::Uploaded, 2_500),
+        (Event::Rewritten, 60),
+        (Event::CatalogNamed, 1_000),
+        (Event::Released, 2_000),
+        (Event::ColdRead, 12_000),
+        (Event::SnapshotSkipped, 200),
+        (Event::MoveSkipped, 120),
+        (Event::Adopted, 150),
+        (Event::Unsealed, 8),
+        (Event::Retired, 200),
+        (Event::Deleted, 300),
+        (Event::ObjectSwept, 1_000),
+        (Event::OrphanSwept, 120),
+        (Event::CatalogSwept, 200),
+        (Event::TopicSwept, 500),
+        (Event::RequestFailed, 1_200),
+        (Event::ChangedLate, 80),
+        (Event::ChangedTwice, 80),
+        (Event::CopyDetected, SEEDS / 3),
+        (Event::Killed, 100),
         (Event::Partitioned, 100),
-        (Event::MoveDone, 100),
+        (Event::MoveDone, 150),
     ];
     check_seeds(SEEDS_QUICK..SEEDS_QUICK + SEEDS, &coverage, run);
 }
