@@ -13,6 +13,8 @@ use super::rig::{Rig, WAIT, archived};
 
 const TOPIC: &str = "reminders";
 const QUEUE: &str = "sms";
+/// It is declared after the release, and starts at the first record.
+const LATER_QUEUE: &str = "later";
 /// The value of a record without a delay.
 const FRESH: &str = "fresh";
 const REMINDERS: usize = 1_000;
@@ -59,6 +61,10 @@ impl Scene {
         let queues = self.rig.client.queues();
         let mut receiver = queues.receiver([(TOPIC, queue)]);
         let mut missing = BTreeSet::from_iter((0..REMINDERS).map(|number| number.to_string()));
+        if queue == LATER_QUEUE {
+            missing.insert(FRESH.to_owned());
+        }
+
         while !missing.is_empty() {
             let values = receive(&self.rig.client, &mut receiver, REMINDERS).await?;
             for value in &values {
@@ -136,8 +142,8 @@ async fn with_rebuilt_indexes_archived_reminders_arrive_and_cancelled_ones_do_no
     cluster.wait_healthy().await?;
     scene.drain(QUEUE).await?;
 
-    declare(&scene.rig.client, "later").await?;
-    scene.drain("later").await
+    declare(&scene.rig.client, LATER_QUEUE).await?;
+    scene.drain(LATER_QUEUE).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,9 +153,9 @@ async fn an_archived_cancellation_outlasts_a_trim() -> Result<()> {
     let admin = scene.rig.client.admin();
     admin.force_delete_records(TOPIC, 0, Some(scene.late_copy)).await?;
 
-    declare(&scene.rig.client, "later").await?;
+    declare(&scene.rig.client, LATER_QUEUE).await?;
     scene.drain(QUEUE).await?;
-    scene.drain("later").await
+    scene.drain(LATER_QUEUE).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
