@@ -35,6 +35,8 @@ TAIL_MIB = 16
 READERS = 8
 # It shortens the wait for a history to leave the disks.
 EARLY_RELEASE = "storage.retention-interval=2s"
+# The files of a deleted topic remain until the next checkpoint.
+EARLY_DELETION = "storage.checkpoint-interval=5s"
 
 
 def cluster_with(args, s3: Seaweed, *settings: str) -> ArchivedCluster:
@@ -95,7 +97,8 @@ def produce(args) -> None:
 
     print("The produce rate with the archive to without it. Aim: at least 0.9")
     with Seaweed() as s3, tempfile.TemporaryDirectory() as directory:
-        with_s3, with_directory = cluster_with(args, s3), cluster_with(args, s3)
+        with_s3 = cluster_with(args, s3, EARLY_DELETION)
+        with_directory = cluster_with(args, s3, EARLY_DELETION)
         with_directory.url = directory
         with with_s3, with_directory:
             contenders = {
