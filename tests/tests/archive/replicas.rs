@@ -110,6 +110,8 @@ async fn a_node_that_replaces_another_copies_only_the_tail_and_serves_everything
     rig.cluster.wait_healthy().await?;
     replicas::are_identical(&rig.cluster, TOPIC, 1).await?;
 
+    // The old client learns of the new node only at its next refresh.
+    rig.client = rig.cluster.client().await?;
     let replica = rig.client.admin().describe_replica(NodeId::new(new), TOPIC, 0).await?;
     ensure!(replica.size_bytes / VALUE_BYTES as u64 == 10, "{replica:?}");
 

@@ -17,8 +17,12 @@ const COMMITTED: i8 = 1;
 const LATEST: i64 = -1;
 const MAX_TIMESTAMP: i64 = -3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RETRIABLE: [KafkaError; 3] =
-    [KafkaError::KafkaStorageError, KafkaError::NotLeaderOrFollower, KafkaError::RequestTimedOut];
+const RETRIABLE: [KafkaError; 4] = [
+    KafkaError::OffsetNotAvailable,
+    KafkaError::KafkaStorageError,
+    KafkaError::NotLeaderOrFollower,
+    KafkaError::RequestTimedOut,
+];
 
 async fn retry<T>(
     mut call: impl AsyncFnMut() -> Result<T>,
