@@ -257,7 +257,7 @@ impl Shared {
     }
 
     /// Whether an error ends a call, although the node allows a retry.
-    fn is_final(&self, error: &Error) -> bool {
+    pub(crate) fn is_final(&self, error: &Error) -> bool {
         // A retry would repeat the stale epoch.
         let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
         let is_archive_outage = error.code() == Some(ErrorCode::ArchiveUnavailable);

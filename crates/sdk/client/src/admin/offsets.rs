@@ -97,6 +97,7 @@ pub(crate) async fn list(
                     offsets.insert(index, offset);
                 }
                 Err(LookupError::Permanent(error)) => return Err(error),
+                Err(LookupError::Transient(error)) if client.is_final(&error) => return Err(error),
                 Err(LookupError::Transient(error)) => {
                     last_error = Some(error);
                     unresolved.push(index);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::queue::Ticket;
-use quipu_client::{Client, ErrorCode, NewRecord};
+use quipu_client::{Client, ErrorCode, NewRecord, OffsetAt};
 use quipu_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -60,8 +60,12 @@ async fn an_outage_of_the_archive_ends_a_call_only_if_its_retries_are_off() {
         let ticket = Ticket::new(&NewRecord::new("fees", "0"), client.now());
 
         let outage = error(ErrorCode::ArchiveUnavailable, v1::Effect::None, soon(), &[]);
+        cluster.lock().lookup_error = Some(outage.clone());
         cluster.lock().cancel_errors.extend([Some(outage), None]);
 
         assert_eq!(client.queues().cancel(&ticket).await.is_ok(), retries);
+
+        let at = OffsetAt::Timestamp(client.now());
+        assert_eq!(client.admin().list_offsets("fees", &[], at).await.is_ok(), retries);
     }
 }

@@ -93,6 +93,8 @@ pub(crate) struct State {
     pub(crate) cancelling_nodes: BTreeSet<u64>,
     /// The errors of the upcoming requests to cancel a record. `None` is a success.
     pub(crate) cancel_errors: VecDeque<Option<v1::Error>>,
+    /// The error of the next lookup of an offset.
+    pub(crate) lookup_error: Option<v1::Error>,
     pub(crate) groups: Groups,
     script: Script,
 }
@@ -199,6 +201,7 @@ impl Cluster {
             timeouts_ms: Vec::new(),
             cancelling_nodes: BTreeSet::new(),
             cancel_errors: VecDeque::new(),
+            lookup_error: None,
             groups: Groups::new(),
             script: Box::new(|_| Act::Normal),
         };
@@ -662,11 +665,13 @@ impl v1::log_server::Log for Node {
         }
         let mut state = self.cluster.lock();
         let answers = request.into_inner().queries.into_iter().map(|query| {
+            let error = state.lookup_error.take();
             let topic = state.topic_by_id(&query.topic_id).expect("the topic exists");
             let index = usize::try_from(query.partition).unwrap();
             let mut answer = v1::OffsetAnswer {
                 topic_id: query.topic_id,
                 partition: query.partition,
+                error,
                 ..Default::default()
             };
             if topic.leaders[index] != Some(self.id) {
