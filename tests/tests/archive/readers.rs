@@ -135,8 +135,15 @@ fn names_the_outage(error: &anyhow::Error) -> bool {
 /// Starts a cluster in which no disk has a record of the rows' topics.
 async fn start() -> Result<Scene> {
     let scene = Scene::start().await?;
+
+    // On a slow disk, concurrent creations would exceed their timeout.
+    for row in ROWS {
+        let topic = archived(row.kind.new_topic(&row.topic()));
+        scene.rig.client.admin().create_topic(topic).await?;
+    }
+
     let twins = Kind::ALL.map(|kind| history::create_twin(&scene, kind));
-    let others = ROWS.iter().map(|row| history::create_released(&scene, row.topic(), row.kind));
+    let others = ROWS.iter().map(|row| history::write_released(&scene, row.topic(), row.kind));
     tokio::try_join!(try_join_all(twins), try_join_all(others))?;
     Ok(scene)
 }

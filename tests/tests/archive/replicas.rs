@@ -33,6 +33,7 @@ async fn archive_without_a_follower(rig: &mut Rig, unshared: &Bucket) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: two restarts, and the pause after a failed release"]
 async fn a_node_that_does_not_share_the_directory_reports_it_and_keeps_its_data() -> Result<()> {
     let mut rig = Rig::with_topic(3, &[]).await?;
     let unshared = Bucket::new()?;

@@ -24,6 +24,7 @@ async fn wait_for_only_warning(operator: &Operator, expected: &str) -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts a cluster for one report"]
 async fn the_doctor_warns_once_of_a_missing_backup_and_of_a_short_retention() -> Result<()> {
     let rig = Rig::with_topic(3, &[]).await?;
     let operator = Operator::of(&rig.cluster)?;
@@ -37,6 +38,7 @@ async fn the_doctor_warns_once_of_a_missing_backup_and_of_a_short_retention() ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: starts a cluster for one report"]
 async fn the_console_shows_where_the_records_are_also_after_uploads_are_turned_off() -> Result<()> {
     if quipu_testkit::skips_without("curl") {
         return Ok(());

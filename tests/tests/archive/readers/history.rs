@@ -13,7 +13,7 @@ use quipu_types::{ProducerEpoch, ProducerId, Sequence, TimestampMs};
 use serde_json::json;
 
 use super::scene::{Lines, Scene};
-use crate::archive::rig::{WAIT, archived};
+use crate::archive::rig::WAIT;
 use crate::kafka::requests::produce_request;
 
 /// The number of committed events. They fit on one page of the console.
@@ -47,7 +47,7 @@ impl Kind {
         }
     }
 
-    fn new_topic(self, name: &str) -> NewTopic {
+    pub(super) fn new_topic(self, name: &str) -> NewTopic {
         match self {
             Self::Log => NewTopic::new(name).partitions(1),
             Self::Store => NewTopic::store(name).partitions(1),
@@ -132,10 +132,8 @@ pub(super) async fn create_twin(scene: &Scene, kind: Kind) -> Result<()> {
 }
 
 /// Writes all events but the tail, and waits until no disk has them.
-pub(super) async fn create_released(scene: &Scene, topic: String, kind: Kind) -> Result<()> {
+pub(super) async fn write_released(scene: &Scene, topic: String, kind: Kind) -> Result<()> {
     let admin = scene.rig.client.admin();
-    admin.create_topic(archived(kind.new_topic(&topic))).await?;
-
     let writer = Writer { scene, topic: &topic };
     match kind {
         Kind::Log => {
