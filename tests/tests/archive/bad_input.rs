@@ -110,7 +110,7 @@ async fn damage_and_repair(rig: &Rig, damage: Damage) -> Result<()> {
     let error: quipu_client::Error = read.err().context("the read succeeded")?.downcast()?;
     let message = error.to_string();
     ensure!(error.code() == Some(ErrorCode::DataCorrupt), "{message}");
-    ensure!(message.contains(&url) && message.contains("restore the object"), "{message}");
+    ensure!(!message.contains(&url) && message.contains("restore the object"), "{message}");
     rig.wait_reported(1, &url).await?;
 
     let verified = rig.expect_exit(&damage.verification(), 1, "copy each back").await?;

@@ -198,7 +198,8 @@ async fn a_sweep_reports_a_missing_object_and_keeps_its_copy_while_an_erasure_wa
     rig.wait_reported(1, &url).await?;
 
     start_erasure(&rig, MARKER).await?;
-    wait_blocked(&rig, |receipt| has_status(receipt, 1, &url)).await?;
+    let name = object.file_name().unwrap_or_default().to_string_lossy();
+    wait_blocked(&rig, |receipt| has_status(receipt, 1, &name)).await?;
     fs::rename(&copy, &object).context("the only copy was deleted")?;
 
     wait_complete(&rig).await?;

@@ -43,6 +43,19 @@ impl BucketError {
 }
 
 impl BucketErrorKind {
+    /// The cause, for a caller who may not learn the location or the server's response.
+    pub(crate) const fn summary(self) -> &'static str {
+        match self {
+            Self::NotFound => "the object does not exist",
+            Self::Truncated => "the object is too short",
+            Self::Misconfigured => "the node's archive.url is wrong",
+            Self::Denied => "the bucket denies the node access",
+            Self::Full => "the bucket is full",
+            Self::TimedOut => "the bucket has not responded in time",
+            Self::Unavailable => "the bucket is unreachable or failing",
+        }
+    }
+
     /// The value of the label `result`.
     pub(crate) const fn label(self) -> &'static str {
         match self {

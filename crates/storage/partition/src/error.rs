@@ -110,7 +110,8 @@ impl ReadError {
     }
 }
 
-/// Why archived records cannot be read.
+/// Why archived records cannot be read. Any reader of the topic gets this message, so it has only
+/// the file name of an object.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[op(no_effect)]
 pub enum ArchiveError {
@@ -120,11 +121,16 @@ pub enum ArchiveError {
     Unavailable { cause: String },
     /// An object that the partition names is missing, or differs from what was uploaded.
     #[error(
-        "the archived object {url} is missing or damaged: {cause}; check this node's archive.url, \
-         and then restore the object or the topic from a backup"
+        "the archived object {} is missing or damaged: {cause}; check this node's archive.url, \
+         and then restore the object or the topic from a backup",
+        file_name(.url)
     )]
     #[op(DataCorrupt)]
     Damaged { url: String, cause: String },
+}
+
+fn file_name(url: &str) -> &str {
+    url.rsplit_once('/').map_or(url, |(_, name)| name)
 }
 
 impl From<&Miss> for ArchiveError {

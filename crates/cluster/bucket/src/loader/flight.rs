@@ -1,13 +1,14 @@
 //! The task of one load: it waits for its share, sends the request, and reads ahead.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_partition::archive::{Miss, Piece, PieceKey, PieceRequest};
 use quipu_partition::{ArchiveError, PartitionHandle};
-use quipu_runtime::{OnExit, run_blocking};
+use quipu_runtime::{Clock, OnExit, run_blocking};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -94,6 +95,12 @@ impl State {
 
     fn run_bytes(&self, now: Duration) -> u64 {
         (self.spare_bytes(now) / RUN_PARTS).min(RUN_BYTES_MAX)
+    }
+
+    fn warn(&self, clock: &Clock, error: &dyn fmt::Display) {
+        if let Some(suppressed) = self.warnings.admit(clock) {
+            tracing::warn!(%error, suppressed, "a read of the archive failed");
+        }
     }
 
     fn record_failure(&mut self, miss: Miss, error: ArchiveError, at: Duration) {
@@ -256,8 +263,11 @@ impl Task {
         let damaged = |cause: String| ArchiveError::Damaged { url: bucket.url(&name), cause };
         let response = match bucket.get(&name, self.request.bytes()).await {
             Ok(response) => response,
-            Err(error) if error.is_damage() => return Err(damaged(error.message)),
-            Err(error) => return Err(unavailable(error)),
+            Err(error) => {
+                shared.state.lock().warn(&shared.clock, &error);
+                let cause = format!("{} (the node's log has details)", error.kind.summary());
+                return Err(if error.is_damage() { damaged(cause) } else { unavailable(cause) });
+            }
         };
 
         let request = Arc::clone(&self.request);
@@ -284,9 +294,7 @@ impl Task {
                 }
             }
             Err(error) => {
-                if let Some(suppressed) = state.warnings.admit(&self.loader.0.clock) {
-                    tracing::warn!(%error, suppressed, "a read of the archive failed");
-                }
+                state.warn(&self.loader.0.clock, error);
                 state.record_failure(self.miss.unpinned(), error.clone(), now);
             }
         }

@@ -14,6 +14,8 @@ use twins::Twins;
 
 const LARGE_CACHE: u64 = 256 << 20;
 const LATENCY: Duration = Duration::from_secs(2);
+/// The start of the bucket's URLs, which readers must not learn.
+const LOCATION: &str = "memory://";
 
 type Read = fn(&PartitionHandle, Offset, usize) -> Result<Vec<Bytes>, ReadError>;
 
@@ -158,7 +160,8 @@ async fn a_reader_that_never_waits_learns_of_an_outage_and_of_its_end() {
     assert_eq!(load().failure(), None);
 
     sleep(LATENCY).await;
-    assert!(matches!(load().failure(), Some(ArchiveError::Unavailable { .. })));
+    let Some(ArchiveError::Unavailable { cause }) = load().failure() else { panic!("no outage") };
+    assert!(!cause.contains(LOCATION), "{cause}");
 
     twins.bucket.set_failure(None);
     assert_eq!(load().wait().await, Ok(()));
@@ -183,6 +186,7 @@ async fn a_damaged_object_is_reported_with_its_url_until_it_is_restored() {
             None => twins.bucket.remove(&name),
         }
         let error = read_at(&twins, &reader, 40).await.unwrap_err();
+        assert!(!error.to_string().contains(LOCATION), "{error}");
         let ReadError::Archive(ArchiveError::Damaged { url, .. }) = error else {
             panic!("{error}")
         };
