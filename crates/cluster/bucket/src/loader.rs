@@ -8,6 +8,8 @@ mod flight;
 mod shares;
 #[cfg(test)]
 mod tests;
+mod unread;
+mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -28,6 +30,7 @@ use cache::Cache;
 use flight::{Failure, Flight};
 pub use shares::Reader;
 use shares::Shares;
+use unread::Unread;
 
 /// How long a load and its pieces are kept for a reader that does not wait for them.
 const READER_GRACE: Duration = Duration::from_secs(10);
@@ -56,8 +59,8 @@ struct State {
     shares: Shares,
     /// The load of each piece that is queued or in flight.
     flights: BTreeMap<PieceKey, Arc<Flight>>,
-    /// The total size of those loads.
-    requested_bytes: u64,
+    /// The sizes of those loads.
+    requested: Unread,
     /// The pieces whose last load has failed.
     failures: BTreeMap<PieceKey, Failure>,
     warnings: LogLimiter,
@@ -90,7 +93,7 @@ impl Loader {
             cache: Cache::new(cache_bytes),
             shares: Shares::new(cache_bytes),
             flights: BTreeMap::new(),
-            requested_bytes: 0,
+            requested: Unread::default(),
             failures: BTreeMap::new(),
             warnings: LogLimiter::default(),
         };
@@ -147,7 +150,7 @@ impl Loader {
         }
 
         let flight = match state.flights.get(&key).cloned() {
-            Some(flight) => Ok(flight),
+            Some(flight) => flight.waiting.enqueue(&mut state.shares, reader).and(Ok(flight)),
             None => {
                 metrics::count_miss();
                 self.start(&mut state, miss.clone(), reader)

@@ -8,6 +8,8 @@ use quipu_partition::archive::Piece;
 use quipu_types::TopicId;
 
 use super::READER_GRACE;
+use super::shares::Reader;
+use super::unread::Unread;
 use crate::metrics;
 
 /// An eviction sorts all pieces, so it frees one in this many parts of the cache.
@@ -21,6 +23,7 @@ pub(super) struct Cache {
 
 struct Slot {
     piece: Arc<Piece>,
+    loaded_for: Reader,
     loaded_at: Duration,
 }
 
@@ -36,23 +39,24 @@ impl Cache {
         Self { capacity_bytes, bytes: 0, slots: Vec::new() }
     }
 
-    /// How much can be added without evicting a piece before its first use.
-    pub(super) fn spare_bytes(&self, now: Duration) -> u64 {
-        let awaited = self.slots.iter().filter(|slot| slot.is_awaited(now));
-        let awaited_bytes: u64 = awaited.map(|slot| slot.piece.memory_bytes()).sum();
-        self.capacity_bytes.saturating_sub(awaited_bytes)
+    /// Adds the pieces that should not be evicted before their first use.
+    pub(super) fn count_awaited(&self, unread: &mut Unread, now: Duration) {
+        for slot in self.slots.iter().filter(|slot| slot.is_awaited(now)) {
+            unread.add(&slot.loaded_for, slot.piece.memory_bytes());
+        }
     }
 
     pub(super) const fn capacity_bytes(&self) -> u64 {
         self.capacity_bytes
     }
 
-    pub(super) fn insert(&mut self, pieces: &[Arc<Piece>], now: Duration) {
+    pub(super) fn insert(&mut self, pieces: &[Arc<Piece>], reader: &Reader, now: Duration) {
         for piece in pieces {
             // A larger piece would evict all others, and then itself.
             if piece.memory_bytes() <= self.bytes_after_eviction() {
                 self.bytes += piece.memory_bytes();
-                self.slots.push(Slot { piece: Arc::clone(piece), loaded_at: now });
+                let piece = Arc::clone(piece);
+                self.slots.push(Slot { piece, loaded_for: reader.clone(), loaded_at: now });
             }
         }
 

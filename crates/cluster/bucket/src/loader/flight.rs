@@ -12,7 +12,8 @@ use quipu_runtime::{Clock, OnExit, run_blocking};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::shares::{Admission, Reader, shrink_memory};
+use super::shares::{Grant, Permits, Reader, shrink_memory};
+use super::waiting::Waiting;
 use super::{Loader, Outcome, READER_GRACE, State, stopping, unavailable};
 use crate::error::BucketError;
 
@@ -32,6 +33,7 @@ const FAILURES_MAX: usize = 4_096;
 
 /// What a load's task shares with its readers.
 pub(super) struct Flight {
+    pub(super) waiting: Waiting,
     outcome: watch::Receiver<Option<Outcome>>,
     /// When a reader last missed each piece. Empty if the load only reads ahead.
     missed: Mutex<BTreeMap<PieceKey, Duration>>,
@@ -53,7 +55,6 @@ struct Task {
     request: Arc<PieceRequest>,
     flight: Arc<Flight>,
     outcome: watch::Sender<Option<Outcome>>,
-    admission: Admission,
     is_retry: bool,
 }
 
@@ -89,12 +90,14 @@ impl Failure {
 }
 
 impl State {
-    fn spare_bytes(&self, now: Duration) -> u64 {
-        self.cache.spare_bytes(now).saturating_sub(self.requested_bytes)
+    fn spare_bytes(&self, reader: &Reader, now: Duration) -> u64 {
+        let mut unread = self.requested.clone();
+        self.cache.count_awaited(&mut unread, now);
+        unread.spare_bytes(reader, self.cache.capacity_bytes())
     }
 
-    fn run_bytes(&self, now: Duration) -> u64 {
-        (self.spare_bytes(now) / RUN_PARTS).min(RUN_BYTES_MAX)
+    fn run_bytes(&self, reader: &Reader, now: Duration) -> u64 {
+        (self.spare_bytes(reader, now) / RUN_PARTS).min(RUN_BYTES_MAX)
     }
 
     fn warn(&self, clock: &Clock, error: &dyn fmt::Display) {
@@ -131,16 +134,17 @@ impl Loader {
         // A retry requests only the piece itself, in case the size of the run made it fail.
         let is_retry = state.failures.contains_key(&miss.key());
         let is_run = reader.is_sequential && !is_retry;
-        let run_bytes = if is_run { state.run_bytes(self.0.clock.monotonic()) } else { 0 };
+        let run_bytes = if is_run { state.run_bytes(reader, self.0.clock.monotonic()) } else { 0 };
         let request = miss.request(run_bytes, |key| state.flights.contains_key(key));
-        let admission = state.shares.admit(reader, request.size_bytes())?;
+        let waiting = Waiting::new(request.size_bytes());
+        waiting.enqueue(&mut state.shares, reader)?;
 
         let (sender, outcome) = watch::channel(None);
-        let flight = Arc::new(Flight { outcome, missed: Mutex::default() });
+        let flight = Arc::new(Flight { waiting, outcome, missed: Mutex::default() });
         for key in request.keys() {
             state.flights.insert(key, Arc::clone(&flight));
         }
-        state.requested_bytes += request.size_bytes();
+        state.requested.add(reader, request.size_bytes());
 
         let task = Task {
             loader: self.clone(),
@@ -149,7 +153,6 @@ impl Loader {
             request: Arc::new(request),
             flight: Arc::clone(&flight),
             outcome: sender,
-            admission,
             is_retry,
         };
         self.0.tasks.spawn("load", OnExit::Log, task.run());
@@ -160,11 +163,11 @@ impl Loader {
     fn read_ahead(&self, begun: &Miss, reader: &Reader) {
         let now = self.0.clock.monotonic();
         let mut state = self.0.state.lock();
-        if state.spare_bytes(now) < state.cache.capacity_bytes() / 2 {
+        if state.spare_bytes(reader, now) < state.cache.capacity_bytes() / 4 {
             return;
         }
 
-        let distance_bytes = (1 + RUNS_AHEAD) * state.run_bytes(now);
+        let distance_bytes = (1 + RUNS_AHEAD) * state.run_bytes(reader, now);
         for miss in begun.ahead(distance_bytes) {
             let key = miss.key();
             if state.flights.contains_key(&key) {
@@ -186,8 +189,8 @@ impl Task {
             sleep(BACKOFF).await;
         }
 
-        let mut memory = self.admission.memory().await;
-        let outcome = self.load().await;
+        let Grant { mut memory, request } = self.flight.waiting.first_grant().await;
+        let outcome = self.load(request).await;
         self.record(&outcome);
 
         // Only the missed pieces are pinned. The cache has the rest of a run, and may evict it.
@@ -220,8 +223,7 @@ impl Task {
     }
 
     /// Returns no piece if there is no reason to load any. A reader then repeats its read.
-    async fn load(&self) -> Outcome {
-        let request = self.admission.request().await;
+    async fn load(&self, request: Permits) -> Outcome {
         if self.is_abandoned() {
             return Ok(Vec::new());
         }
@@ -282,7 +284,7 @@ impl Task {
         for key in self.request.keys() {
             state.flights.remove(&key);
         }
-        state.requested_bytes -= self.request.size_bytes();
+        state.requested.subtract(&self.reader, self.request.size_bytes());
 
         match outcome {
             Ok(pieces) => {
@@ -290,7 +292,7 @@ impl Task {
                     state.failures.remove(&piece.key());
                 }
                 if self.miss.is_current() {
-                    state.cache.insert(pieces, now);
+                    state.cache.insert(pieces, &self.reader, now);
                 }
             }
             Err(error) => {

@@ -24,7 +24,7 @@ const KIB: u64 = 1 << 10;
 /// The principal, queue or task for which a piece is loaded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reader {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     pub(super) is_sequential: bool,
 }
 
@@ -63,7 +63,13 @@ pub(super) struct Admission {
     /// The reader's own pool is first, so that its backlog does not wait in the shared pools.
     pools: Vec<Arc<Pool>>,
     kib: u32,
-    _queued: Permits,
+    queued: Permits,
+}
+
+/// The memory and the request that a load has waited for.
+pub(super) struct Grant {
+    pub(super) memory: Permits,
+    pub(super) request: Permits,
 }
 
 impl Pool {
@@ -109,7 +115,7 @@ impl Shares {
             let permit = Arc::clone(&pool.queue).try_acquire_owned();
             queued.push(permit.map_err(|_| queue_is_full())?);
         }
-        Ok(Admission { pools, kib: to_kib(bytes).min(self.load_kib_max), _queued: queued })
+        Ok(Admission { pools, kib: to_kib(bytes).min(self.load_kib_max), queued })
     }
 
     fn pool_of(&mut self, reader: &Reader) -> Arc<Pool> {
@@ -128,14 +134,14 @@ impl Shares {
 }
 
 impl Admission {
-    /// Waits for the memory of the load.
-    pub(super) async fn memory(&self) -> Permits {
-        self.acquire(|pool| &pool.memory_kib, self.kib).await
-    }
+    /// Waits for the memory of the load, and until another request may be sent.
+    pub(super) async fn grant(self) -> Grant {
+        let memory = self.acquire(|pool| &pool.memory_kib, self.kib).await;
+        let mut request = self.acquire(|pool| &pool.requests, 1).await;
 
-    /// Waits until another request may be sent.
-    pub(super) async fn request(&self) -> Permits {
-        self.acquire(|pool| &pool.requests, 1).await
+        // A load keeps its place in the queues until its request has ended.
+        request.extend(self.queued);
+        Grant { memory, request }
     }
 
     async fn acquire(&self, resource: fn(&Pool) -> &Arc<Semaphore>, count: u32) -> Permits {

@@ -147,9 +147,12 @@ async fn the_backlog_of_one_reader_does_not_delay_another() {
         twins.loader.load(miss_at(&twins, offset), &Reader::random("a"));
     }
 
-    let started = Instant::now();
-    read_at(&twins, &Reader::random("b"), 90).await.unwrap();
-    assert!(started.elapsed() < 2 * LATENCY);
+    // The first of these is at the end of the backlog.
+    for offset in [89, 90] {
+        let started = Instant::now();
+        read_at(&twins, &Reader::random("b"), offset).await.unwrap();
+        assert!(started.elapsed() < 2 * LATENCY, "at {offset}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -281,7 +284,7 @@ async fn runs_that_are_never_read_leave_memory_for_further_loads() {
     let mut reservations = Vec::new();
     while reservations.len() < 100 {
         let admission = shares.admit(&Reader::sequential("a"), 4 << 20).unwrap();
-        let mut memory = tokio::time::timeout(LATENCY, admission.memory()).await.unwrap();
+        let mut memory = tokio::time::timeout(LATENCY, admission.grant()).await.unwrap().memory;
         shares::shrink_memory(&mut memory, 128 << 10);
         reservations.push(memory);
     }
