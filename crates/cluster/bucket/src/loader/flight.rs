@@ -12,7 +12,7 @@ use quipu_runtime::{Clock, OnExit, run_blocking};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::shares::{Grant, Permits, Reader, shrink_memory};
+use super::shares::{Grant, Permits, Reader, Reservation};
 use super::waiting::Waiting;
 use super::{Loader, Outcome, READER_GRACE, State, stopping, unavailable};
 use crate::error::BucketError;
@@ -30,6 +30,9 @@ const BACKOFF: Duration = Duration::from_millis(250);
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Limits the memory of failures during an outage.
 const FAILURES_MAX: usize = 4_096;
+
+/// The pieces that a read had already found, and those that it has missed.
+type Pins = (Miss, Vec<Arc<Piece>>);
 
 /// What a load's task shares with its readers.
 pub(super) struct Flight {
@@ -189,7 +192,7 @@ impl Task {
             sleep(BACKOFF).await;
         }
 
-        let Grant { mut memory, request } = self.flight.waiting.first_grant().await;
+        let Grant { memory, request } = self.flight.waiting.first_grant().await;
         let outcome = self.load(request).await;
         self.record(&outcome);
 
@@ -197,12 +200,11 @@ impl Task {
         let loaded = outcome.as_deref().unwrap_or_default();
         let missed = self.flight.missed_among(loaded);
         let first_use = missed.first().or_else(|| loaded.first()).map(|piece| piece.first_use());
-        shrink_memory(&mut memory, missed.iter().map(|piece| piece.memory_bytes()).sum());
 
         // A waiting reader pins them itself. For one that polls, this task pins them, and keeps
-        // their memory so that further loads wait.
+        // their memory so that its further loads wait.
         let is_polled = !missed.is_empty() && !self.has_waiter();
-        let reservation = is_polled.then_some((self.miss.clone(), missed.clone(), memory));
+        let reservation = is_polled.then(|| self.reserve(memory, &missed));
         self.outcome.send_replace(Some(outcome.and(Ok(missed))));
 
         let loader = self.loader.clone();
@@ -220,6 +222,12 @@ impl Task {
         if is_used && reader.is_sequential {
             loader.read_ahead(&begun, &reader);
         }
+    }
+
+    fn reserve(&self, memory: Permits, missed: &[Arc<Piece>]) -> Reservation<Pins> {
+        let bytes = missed.iter().map(|piece| piece.memory_bytes()).sum();
+        let pins = (self.miss.clone(), missed.to_vec());
+        self.loader.0.state.lock().shares.reserve(memory, bytes, pins)
     }
 
     /// Returns no piece if there is no reason to load any. A reader then repeats its read.

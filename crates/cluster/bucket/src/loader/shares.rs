@@ -15,6 +15,7 @@ const READER_REQUESTS_MAX: usize = 16;
 const READER_QUEUE_MAX: usize = 4_096;
 /// The sizes of the shared pools, as multiples of one reader's.
 const SEQUENTIAL_SHARES: usize = 2;
+const PINNED_SHARES: usize = 2;
 const NODE_SHARES: usize = 4;
 /// A reader can always have this many loads in memory, whatever their sizes. A fetch needs the
 /// batch before its offset, and the batch at it.
@@ -55,6 +56,8 @@ pub(super) struct Shares {
     load_kib_max: u32,
     node: Arc<Pool>,
     sequential: Arc<Pool>,
+    /// The memory for pieces that are pinned until their reader returns. No load waits for it.
+    pinned_kib: Arc<Semaphore>,
     readers: BTreeMap<Reader, Arc<Pool>>,
 }
 
@@ -72,6 +75,12 @@ pub(super) struct Grant {
     pub(super) request: Permits,
 }
 
+/// What a load keeps until its reader returns.
+pub(super) struct Reservation<T> {
+    _reader_memory: OwnedSemaphorePermit,
+    _pinned: Option<(T, OwnedSemaphorePermit)>,
+}
+
 impl Pool {
     fn new(shares: usize, load_kib_max: u32) -> Arc<Self> {
         let semaphore = |per_share: usize| Arc::new(Semaphore::new(shares * per_share));
@@ -87,10 +96,12 @@ impl Shares {
     pub(super) fn new(memory_bytes: u64) -> Self {
         let node_loads_min = (NODE_SHARES * READER_LOADS_MIN) as u64;
         let load_kib_max = to_kib(memory_bytes / node_loads_min);
+        let pinned_kib = PINNED_SHARES * READER_LOADS_MIN * load_kib_max as usize;
         Self {
             load_kib_max,
             node: Pool::new(NODE_SHARES, load_kib_max),
             sequential: Pool::new(SEQUENTIAL_SHARES, load_kib_max),
+            pinned_kib: Arc::new(Semaphore::new(pinned_kib)),
             readers: BTreeMap::new(),
         }
     }
@@ -116,6 +127,22 @@ impl Shares {
             queued.push(permit.map_err(|_| queue_is_full())?);
         }
         Ok(Admission { pools, kib: to_kib(bytes).min(self.load_kib_max), queued })
+    }
+
+    /// Returns the memory of a load, except for `kept_bytes` in the reader's own pool. A reader that
+    /// never returns therefore delays only itself. Keeps `pins` if the node has memory for them.
+    pub(super) fn reserve<T>(
+        &self,
+        mut memory: Permits,
+        kept_bytes: u64,
+        pins: T,
+    ) -> Reservation<T> {
+        let kept_kib = to_kib(kept_bytes).min(self.load_kib_max);
+        let mut own = memory.swap_remove(0);
+        let kept = own.split(kept_kib as usize).unwrap_or(own);
+
+        let permit = Arc::clone(&self.pinned_kib).try_acquire_many_owned(kept_kib).ok();
+        Reservation { _reader_memory: kept, _pinned: permit.map(|permit| (pins, permit)) }
     }
 
     fn pool_of(&mut self, reader: &Reader) -> Arc<Pool> {
@@ -151,15 +178,6 @@ impl Admission {
             permits.push(permit.expect("the semaphore is never closed"));
         }
         permits
-    }
-}
-
-/// Returns the memory of a load to its pools, except for `kept_bytes`.
-pub(super) fn shrink_memory(memory: &mut [OwnedSemaphorePermit], kept_bytes: u64) {
-    for permit in memory {
-        if let Some(kept) = permit.split(to_kib(kept_bytes) as usize) {
-            *permit = kept;
-        }
     }
 }
 

@@ -282,10 +282,12 @@ async fn a_load_pins_only_the_missed_block_of_its_run() {
 async fn runs_that_are_never_read_leave_memory_for_further_loads() {
     let mut shares = Shares::new(LARGE_CACHE);
     let mut reservations = Vec::new();
-    while reservations.len() < 100 {
-        let admission = shares.admit(&Reader::sequential("a"), 4 << 20).unwrap();
-        let mut memory = tokio::time::timeout(LATENCY, admission.grant()).await.unwrap().memory;
-        shares::shrink_memory(&mut memory, 128 << 10);
-        reservations.push(memory);
+    // Together, these readers keep more than the node has.
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        for _ in 0..400 {
+            let admission = shares.admit(&Reader::sequential(name), 4 << 20).unwrap();
+            let grant = tokio::time::timeout(LATENCY, admission.grant()).await.unwrap();
+            reservations.push(shares.reserve(grant.memory, 128 << 10, ()));
+        }
     }
 }
