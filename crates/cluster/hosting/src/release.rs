@@ -144,9 +144,11 @@ impl Task {
         for shard in self.local.shards.all() {
             for (partition, topic) in image.partitions_of(shard.id()) {
                 if topic.was_archived
-                    && let Some(handle) = shard.partition(partition)
+                    && let Some(hosted) = shard.hosted_partition(partition)
+                    && (hosted.ownership.is_open() || topic.restoring.is_some())
                 {
-                    replicas.insert(partition, self.replica(&image, topic, &shard, handle));
+                    let replica = self.replica(&image, topic, &shard, hosted.handle);
+                    replicas.insert(partition, replica);
                 }
             }
         }
