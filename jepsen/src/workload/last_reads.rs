@@ -78,8 +78,8 @@ async fn step(
     .await
 }
 
-/// Compares the replicas of every partition once all have the same bounds. Their checksums include
-/// released records, so their local starts may differ.
+/// Compares the replicas of every partition once all have the same bounds. Their checksums start
+/// at the archive end, so their local starts may differ.
 pub(super) async fn compare(recorder: &Recorder, client: &Client, round: u64) -> Result<()> {
     let admin = client.admin();
     for place in WorkloadPartition::all() {
@@ -93,16 +93,20 @@ pub(super) async fn compare(recorder: &Recorder, client: &Client, round: u64) ->
             }
             let bounds = |at: usize| (found[at].log_start, found[at].high_watermark);
             ensure!((1..found.len()).all(|at| bounds(at) == bounds(0)), "{found:?}");
-            Ok(found)
+
+            let node = NodeId::new(found[0].node_id);
+            let first = admin.describe_replica(node, &place.topic, place.index).await?;
+            Ok((found, first.log_start.context("the partition is not open")?))
         });
-        for replica in alike.await? {
+        let (replicas, log_start) = alike.await?;
+        for replica in replicas {
             let seen = ReplicaSeen {
                 partition: place.name(),
                 term: 0,
                 vote: None,
                 committed: 0,
                 applied: 0,
-                log_start: replica.log_start,
+                log_start: replica.log_start.min(log_start),
                 end: replica.high_watermark,
                 round: Some(round),
                 digest: Some(u64::from(replica.crc32c)),

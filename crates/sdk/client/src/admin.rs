@@ -320,7 +320,7 @@ impl Admin {
     }
 
     /// The checksum of the records in `node`'s replica of a partition. It is the same on all
-    /// replicas that have the same bounds.
+    /// replicas that report the same bounds. These omit archived records, which all replicas share.
     ///
     /// # Errors
     /// `WRONG_NODE` if the node has no replica of the partition.

@@ -105,7 +105,7 @@ impl Broker {
 
     /// Returns the bounds of this node's replica and the CRC32C of the stored bytes between them.
     /// For a topic that is or was compacted, the checksum covers only the newest record of each
-    /// key.
+    /// key. The bounds omit archived records.
     ///
     /// # Errors
     /// [`ReplicaError`]. `NoReplica` lists the nodes that can serve the request.
@@ -126,8 +126,8 @@ impl Broker {
         let topic = image.topic_by_id(&partition.topic);
         let is_compacted = topic.is_some_and(|topic| topic.was_compacted);
         let reader = ColdReader::sequential("checksums");
-        let mut checksum = handle.clone().into_checksum();
-        let read = move || if is_compacted { handle.key_checksum(KEYS_MAX) } else { checksum() };
+        let read =
+            move || if is_compacted { handle.key_checksum(KEYS_MAX) } else { handle.checksum() };
         let result = self.node.read(&reader, Some(deadline), read).await;
 
         result.map_err(|error| {

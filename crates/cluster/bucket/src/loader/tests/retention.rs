@@ -50,14 +50,13 @@ async fn retention_deletes_whole_objects_and_loads_the_catalog_only_if_one_may_b
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_changes_neither_the_checksum_nor_the_size() {
+async fn the_size_includes_the_archive_and_the_checksum_starts_at_its_end() {
     let mut twins = twins(&[20, 30, 50]);
     assert_eq!(twins.cold().retained_bytes(), twins.local().size_bytes());
 
-    twins.trim(9);
-    let job = twins.cold().into_checksum();
-    let checksum = twins.loader.read(&Reader::sequential("a"), None, job).await;
-    assert_eq!(checksum.unwrap(), twins.local().checksum().unwrap());
+    let checksum = twins.cold().checksum().unwrap();
+    twins.trim(50);
+    assert_eq!(checksum, twins.local().checksum().unwrap());
 }
 
 #[tokio::test(start_paused = true)]
