@@ -385,26 +385,41 @@ async fn load(
     let acked = load.acked();
     phase(Phase::LoadStopped);
     load.stop().await?;
-    if cluster.has_archive() {
-        Box::pin(workload::release_all(recorder, cluster, &client)).await?;
-    }
-    if let Some(transactions) = transactions {
-        transactions.finish().await?;
-    }
-    // Wait for the services only after the load has stopped. The load can saturate a slow machine,
-    // and a service that waits for the commit of each event would then never catch up.
-    if let Some(services) = services {
-        services.finish(&client).await?;
-    }
+    Box::pin(end_workloads(recorder, cluster, &client, services, transactions)).await?;
     say(&format!("{acked} records acknowledged; starting the final reads"));
     phase(Phase::FinalReads);
-    finish(recorder, cluster, &client).await?;
+    workload::finish(recorder, cluster, &client).await?;
     phase(Phase::End);
     Ok(remarks)
 }
 
-async fn finish(recorder: &Recorder, cluster: &Cluster, client: &Client) -> Result<()> {
-    workload::finish(recorder, cluster, client).await
+/// Call it only after the load has stopped. The load can saturate a slow machine, and a service that
+/// waits for the commit of each event would then never catch up.
+async fn end_workloads(
+    recorder: &Recorder,
+    cluster: &Cluster,
+    client: &Client,
+    services: Option<Services>,
+    mut transactions: Option<Transactions>,
+) -> Result<()> {
+    if let Some(transactions) = &mut transactions {
+        transactions.stop().await?;
+    }
+    if let Some(services) = &services {
+        services.drain(client).await?;
+    }
+
+    if cluster.has_archive() {
+        workload::release_all(recorder, cluster, client).await?;
+    }
+
+    if let Some(transactions) = transactions {
+        transactions.finish().await?;
+    }
+    if let Some(services) = services {
+        services.finish(client).await?;
+    }
+    Ok(())
 }
 
 /// Checks a history and writes `results.json` and `report.html` next to it.

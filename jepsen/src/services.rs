@@ -190,7 +190,7 @@ impl Services {
 
     /// Stops the services, publishers first. By then every event must be processed or be an open
     /// dead letter.
-    pub(crate) async fn finish(self, client: &Client) -> Result<()> {
+    pub(crate) async fn drain(&self, client: &Client) -> Result<()> {
         self.end(|behavior| !behavior.reads).await?;
         let wait = HANDLE_WAIT.with(self.patience);
         let handled = until("all events to be handled", wait, async || {
@@ -214,6 +214,11 @@ impl Services {
             say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
+        Ok(())
+    }
+
+    /// Records what the drained services have stored.
+    pub(crate) async fn finish(self, client: &Client) -> Result<()> {
         if self.has(sagas::WORKER) {
             for note in Box::pin(sagas::listed(client)).await? {
                 self.recorder.observe(None, seen(sagas::WORKER, note));

@@ -61,9 +61,8 @@ impl Transactions {
         Self { tasks, nodes, patience, session: recorder.session(None) }
     }
 
-    /// Stops the copiers in the middle of their transactions, which the cluster must then end. Reads
-    /// each partition and the group's position in it.
-    pub(crate) async fn finish(mut self) -> Result<()> {
+    /// Stops the copiers in the middle of their transactions, which the cluster must then end.
+    pub(crate) async fn stop(&mut self) -> Result<()> {
         self.tasks.abort_all();
         while let Some(Err(ended)) = self.tasks.join_next().await {
             ensure!(ended.is_cancelled(), "a client of the Kafka port failed: {ended}");
@@ -75,7 +74,11 @@ impl Transactions {
                 Copier::new(index, kafka, self.session.clone()).init(false).await?;
             }
         }
+        Ok(())
+    }
 
+    /// Reads each partition and the group's position in it, after [`Self::stop`].
+    pub(crate) async fn finish(self) -> Result<()> {
         let mut kafka = Kafka::new(&self.nodes, self.patience);
         let deadline = Instant::now() + END_WAIT;
         for place in places() {

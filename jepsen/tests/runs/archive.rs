@@ -6,8 +6,8 @@ use quipu_jepsen::initial_state::Condition;
 
 use super::{run, seed};
 
-/// The workloads of the run with moves. The run with power losses has all others, because two cores
-/// are too slow for all of them at a time.
+/// The workloads of the run with moves. Each other one has its own run with power losses, because
+/// two cores are too slow for all their processes at a time.
 const WITH_MOVES: [Condition; 2] = [Condition::Streams, Condition::Transactions];
 
 /// The argument that begins a run with the archive and these conditions.
@@ -28,17 +28,18 @@ fn writes_and_tail_reads_continue_while_the_bucket_fails() -> Result<()> {
 }
 
 #[test]
-#[ignore = "long: three minutes"]
+#[ignore = "long: two minutes for each of three workloads"]
 fn archived_workloads_survive_power_losses_and_partitions() -> Result<()> {
     let workloads = Condition::all().filter(|it| !workloads_of(*it).is_empty());
-    let begin = begin(workloads.filter(|it| !WITH_MOVES.contains(it)));
     let faults = "--faults=bucket,kill,power,pause-leader,isolate-leader,halves,wiped";
 
-    let (result, _) = run(3, &[&begin, faults, "--rate=250", "--seed", &seed(15)])?;
-    let notes = &result["report"]["notes"];
-    for name in ["queue_delayed", "queue_cancelled", "sagas_completed"] {
-        assert!(notes[name].as_u64() > Some(0), "{name}: {notes}");
+    let mut unseen = vec!["queue_delayed", "queue_cancelled", "sagas_completed"];
+    for workload in workloads.filter(|it| !WITH_MOVES.contains(it)) {
+        let (result, _) = run(2, &[&begin([workload]), faults, "--rate=250", "--seed", &seed(15)])?;
+        let notes = &result["report"]["notes"];
+        unseen.retain(|name| notes[*name].as_u64().unwrap_or(0) == 0);
     }
+    assert!(unseen.is_empty(), "no run has {unseen:?}");
     Ok(())
 }
 
