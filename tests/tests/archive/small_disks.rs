@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Codec, NewRecord, NewTopic, OffsetAt};
-use quipu_testkit::{Cluster, ClusterOptions, Image};
+use quipu_testkit::{Cluster, ClusterOptions, Image, until};
 use tempfile::TempDir;
 
 use super::history::TOPIC;
@@ -66,6 +66,33 @@ impl Site {
         self.rig.check_history(0..end).await?;
         self.rig.cluster.wait_healthy().await
     }
+
+    /// The term of each shard, once all have their preferred leaders.
+    async fn terms(&self) -> Result<Vec<u64>> {
+        until("the preferred leaders", WAIT, async || {
+            let mut terms = Vec::new();
+            for shard in self.rig.client.admin().describe_cluster().await?.shards {
+                // The metadata group has no preferred leader.
+                let is_settled =
+                    shard.shard == 0 || shard.leader == shard.replicas.first().copied();
+                ensure!(is_settled, "{shard:?}");
+                terms.push(shard.term);
+            }
+            Ok(terms)
+        })
+        .await
+    }
+
+    /// Back-pressure must start before a disk is low, so that no leadership moves.
+    async fn check_stable(&self, terms_before: &[u64]) -> Result<()> {
+        for node in self.rig.cluster.nodes() {
+            ensure!(!node.log().contains("disk is low"), "node {} had a low disk", node.id());
+        }
+
+        let terms = self.terms().await?;
+        ensure!(terms == terms_before, "the terms rose from {terms_before:?} to {terms:?}");
+        Ok(())
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,15 +104,19 @@ async fn a_cluster_takes_ten_times_its_disks_and_restores_five_times_needs_root(
 
     let old = Box::pin(Site::start()).await?;
     old.rig.client.admin().create_topic(NewTopic::new(TOPIC).set("archive", "on")).await?;
+    let terms = old.terms().await?;
     old.publish(0..half).await?;
 
     // The backup takes longer than the disks last, so it must not block releases.
     let backup = format!("backup create {location}");
     tokio::try_join!(old.rig.operate(&backup), old.publish(half..2 * half))?;
+    old.check_stable(&terms).await?;
     Box::pin(old.check_and_stop(2 * half)).await?;
 
     let new = Box::pin(Site::start()).await?;
+    let terms = new.terms().await?;
     new.rig.operate(&format!("backup restore {location} --yes --offset-gap 0")).await?;
+    new.check_stable(&terms).await?;
 
     let ends = new.rig.client.admin().list_offsets(TOPIC, &[], OffsetAt::Latest).await?;
     let end = ends.into_iter().find_map(|(_, end)| end).context("the topic has no end")?.offset;

@@ -1,7 +1,6 @@
 //! The state that a node's work on the archive shares.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -69,7 +68,6 @@ pub struct Archiver {
     object_slots: Semaphore,
     pub(crate) sweep_slots: Semaphore,
     pub(crate) partitions: Mutex<BTreeMap<PartitionId, Arc<PartitionState>>>,
-    pub(crate) has_overdue_uploads: AtomicBool,
     pub(crate) observations: Mutex<Observations>,
     /// Until then, a write does not check the location again.
     pub(crate) location_valid_until: Mutex<Duration>,
@@ -99,7 +97,6 @@ impl Archiver {
             object_slots: Semaphore::new(OBJECTS_MAX),
             sweep_slots: Semaphore::new(SWEEPS_MAX),
             partitions: Mutex::default(),
-            has_overdue_uploads: AtomicBool::new(false),
             observations: Mutex::default(),
             location_valid_until: Mutex::default(),
             token_checks: Mutex::default(),

@@ -14,7 +14,6 @@ use quipu_runtime::{JobLost, OnExit};
 use quipu_types::PartitionId;
 
 use crate::archiver::{Archiver, ArchiverEnv};
-use crate::backlog::Backlog;
 use crate::error::Result;
 use crate::state::{Attempts, LastSweep, PartitionState, Trimmed};
 use crate::sweep::HeldObjects;
@@ -110,7 +109,6 @@ impl Archiver {
     }
 
     async fn run_partitions(self: Arc<Self>) {
-        let mut backlog = Backlog::default();
         loop {
             self.wait_until_in_use().await;
             let image = self.node.image();
@@ -118,7 +116,7 @@ impl Archiver {
 
             while Arc::ptr_eq(&image, &self.node.image()) {
                 self.forget_all_but(&partitions);
-                self.review_backlog(&mut backlog, &image, &partitions);
+                self.measure_backlog(&image, &partitions);
                 for &partition in &partitions {
                     self.start_due_work(partition);
                     tokio::task::coop::consume_budget().await;

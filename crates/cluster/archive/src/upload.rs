@@ -20,12 +20,9 @@ const PIECE_BYTES: usize = 1 << 20;
 
 impl Archiver {
     pub(crate) fn is_upload_due(&self, led: &Led) -> bool {
-        led.topic.config.is_archived && self.has_object_to_upload(&led.hosted.handle)
-    }
-
-    pub(crate) fn has_object_to_upload(&self, handle: &PartitionHandle) -> bool {
+        let handle = &led.hosted.handle;
         let pending = unarchived(handle);
-        if pending.is_empty() {
+        if !led.topic.config.is_archived || pending.is_empty() {
             return false;
         }
 

@@ -341,10 +341,13 @@ impl Consensus {
         self.peers.is_unfit_to_lead(node)
     }
 
-    /// Whether another node is alive, and last reported too little space for client writes.
+    /// Whether a live node reports [`DiskSpace::is_backlogged`].
     #[must_use]
-    pub fn is_disk_short(&self, node: NodeId) -> bool {
-        self.is_alive(node) && self.peers.is_disk_short(node)
+    pub fn is_backlogged(&self, node: NodeId) -> bool {
+        if node == self.peers.node() {
+            return self.disk().is_backlogged();
+        }
+        self.peers.is_backlogged(node) && self.is_alive(node)
     }
 
     /// Whether this node's disk hangs. Its replicas, including that of the metadata, then fall behind.

@@ -26,6 +26,9 @@ const HYSTERESIS_DIVISOR: u64 = 8;
 const COPIES: u64 = 2;
 /// The journal is purged early while its disk has less than this multiple of the required space.
 const PURGE_FACTOR: u64 = 2;
+/// Writes to archived topics leave at most this multiple of the required space to other writes.
+/// Releases keep more than that free.
+const HEADROOM_FACTOR: u64 = 2;
 
 /// The state of a node's free disk space. A greater state is worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +66,8 @@ pub struct DiskSpace {
     /// Bytes reserved for incoming snapshots, whose data is written a second time during
     /// installation.
     reserved_bytes: AtomicU64,
+    /// The spare bytes that writes to archived topics must leave.
+    headroom_bytes: AtomicU64,
     /// Notified when an early measurement is needed.
     due: Notify,
 }
@@ -282,6 +287,25 @@ impl DiskSpace {
     #[must_use]
     pub fn full(&self) -> Option<Full> {
         self.data.full().or_else(|| self.journal.full())
+    }
+
+    /// Records how many bytes uploads to the archive and releases can free. This backlog may always
+    /// take half of the space that other data leaves.
+    pub fn record_backlog(&self, backlog_bytes: u64) {
+        let Full { free, required, .. } = self.data.space_after(0);
+        let usable_bytes = free.saturating_add(backlog_bytes).saturating_sub(required);
+        let headroom_bytes = required.saturating_mul(HEADROOM_FACTOR).min(usable_bytes / 2);
+        self.headroom_bytes.store(headroom_bytes, Ordering::Release);
+    }
+
+    /// Whether writes to archived topics must wait, so that the disk does not become short.
+    #[must_use]
+    pub fn is_backlogged(&self) -> bool {
+        // A node that rejects entries learns of no more uploads, so a wait for it would never end.
+        let Full { free, required, .. } = self.data.space_after(0);
+        let can_follow = free >= required / ESTIMATE_DIVISOR;
+
+        can_follow && self.spare() < self.headroom_bytes.load(Ordering::Acquire)
     }
 
     /// Bytes that may be written to the data directory before writes are rejected.

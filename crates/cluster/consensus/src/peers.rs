@@ -167,8 +167,8 @@ impl Peers {
         self.peer(node).is_some_and(|peer| peer.health().is_unfit_to_lead)
     }
 
-    pub(crate) fn is_disk_short(&self, node: NodeId) -> bool {
-        self.peer(node).is_some_and(|peer| peer.health().is_disk_short)
+    pub(crate) fn is_backlogged(&self, node: NodeId) -> bool {
+        self.peer(node).is_some_and(|peer| peer.health().is_backlogged)
     }
 
     pub(crate) const fn clock(&self) -> &Clock {

@@ -14,6 +14,7 @@
 //! - Start reading at [`Node`].
 
 mod archive_searches;
+mod backlog;
 mod bounds;
 pub mod calls;
 mod commits;
@@ -32,6 +33,7 @@ mod route;
 mod steady_clock;
 mod trusted_time;
 
+pub use backlog::BacklogError;
 pub use bounds::BoundsError;
 pub use fetch_error::FetchError;
 pub use first_record::first_record;

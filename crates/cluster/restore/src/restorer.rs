@@ -12,7 +12,7 @@ use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreId, RestoreRefu
 use quipu_metadata::{Image, InvalidConfig, MetadataError, TopicRecord, parse_settings};
 use quipu_node::error::{RETRY_LATER, RouteError};
 use quipu_node::name_rule::{RuleError, check_name};
-use quipu_node::{Known, Node, Payload, Route, calls};
+use quipu_node::{BacklogError, Known, Node, Payload, Route, calls};
 use quipu_partition::PartitionCheckpoint;
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl, Shard};
@@ -106,6 +106,8 @@ pub enum RestoreError {
     #[error("{0}: add disk space, and run the restore again to continue")]
     #[op(StorageFull, effect = None, retry = RETRY_LATER, free = _0.free, required = _0.required)]
     StorageFull(Full),
+    #[error(transparent)]
+    Backlog(#[from] BacklogError),
 }
 
 impl RestoringTopic {
@@ -423,6 +425,7 @@ impl Restorer {
             self.wait_for_preceding(&target, first.header().base_offset, deadline).await?;
         }
 
+        self.node.check_backlog(&target.route)?;
         self.node.consensus.disk().admit(bytes).map_err(RestoreError::StorageFull)?;
         let _permit = deadline
             .timeout(&self.node.clock, shard.admit(bytes))

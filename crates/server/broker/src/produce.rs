@@ -372,11 +372,7 @@ impl Broker {
     }
 
     fn admit_to_disks(&self, route: &Route, bytes: usize) -> Result<(), ProduceError> {
-        if route.topic.config.is_archived
-            && let Some(node) = self.inner.archiver.full_follower(route.shard)
-        {
-            return Err(ProduceError::FollowerFull { node });
-        }
+        self.node.check_backlog(route)?;
         self.node.consensus.disk().admit(bytes).map_err(ProduceError::StorageFull)
     }
 

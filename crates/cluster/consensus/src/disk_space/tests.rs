@@ -135,3 +135,23 @@ fn the_disk_of_the_journal_is_purged_first_and_then_limits_only_entries() {
     assert_eq!(space.record_journal_measurement(9_000, 1_000), Some(Enough));
     assert_eq!((space.is_journal_low(), space.admit(1)), (false, Ok(())));
 }
+
+#[test]
+fn a_backlog_stops_archived_topics_before_the_disk_is_short() {
+    for (case, free, backlog_bytes, written_bytes, expected) in [
+        ("ample space", 3_000, 9_000, 0, false),
+        ("the backlog fills the disk", 2_999, 9_000, 0, true),
+        ("a burst since the measurement", 9_000, 0, 3_001, true),
+        ("other data, and uploads keep up", 1_500, 400, 0, false),
+        ("other data, and uploads lag", 1_400, 500, 0, true),
+        ("no release would suffice", 800, 100, 0, false),
+        ("the node cannot follow", 300, 9_000, 0, false),
+    ] {
+        let space = DiskSpace::default();
+        space.record_measurement(free, 1_000);
+        space.record_backlog(backlog_bytes);
+        space.admit_entries(written_bytes).unwrap();
+
+        assert_eq!(space.is_backlogged(), expected, "{case}");
+    }
+}

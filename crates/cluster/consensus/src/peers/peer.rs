@@ -90,7 +90,7 @@ pub(super) struct Health {
     /// The nodes from which the peer reports recent messages.
     pub(super) heard: BTreeSet<NodeId>,
     pub(super) is_unfit_to_lead: bool,
-    pub(super) is_disk_short: bool,
+    pub(super) is_backlogged: bool,
     rejected_by: Option<Rejection>,
     rejected: Option<Rejection>,
     unreachable: Option<String>,

@@ -2,11 +2,12 @@
 
 use quipu_compression::DecompressError;
 use quipu_consensus::Full;
+use quipu_node::BacklogError;
 use quipu_registry::{InvalidRecord, ValidationError};
 use quipu_shard::AppendError;
 use quipu_types::record::{InvalidBatch, RecordError};
 use quipu_types::stream::StreamError;
-use quipu_types::{Acks, NodeId, Offset, OperationError, ProducerId, Sequence, TopicName};
+use quipu_types::{Acks, Offset, OperationError, ProducerId, Sequence, TopicName};
 
 use crate::error::{RETRY_LATER, RouteError, not_leader};
 
@@ -105,16 +106,9 @@ pub enum ProduceError {
     #[error("{0}: the node rejects writes")]
     #[op(StorageFull, effect = None, retry = RETRY_LATER, free = _0.free, required = _0.required)]
     StorageFull(Full),
-    /// A follower's disk is nearly full, and stays so until the archive has its records.
-    #[error(
-        "node {node} has too little disk space, and uploads to the archive are overdue: archived \
-         topics reject writes until the uploads have caught up; see `quipu cluster health`"
-    )]
-    #[op(StorageFull, effect = None, retry = RETRY_LATER)]
-    FollowerFull {
-        /// The follower.
-        node: NodeId,
-    },
+    /// The writes to archived topics have outrun the uploads.
+    #[error(transparent)]
+    Backlog(#[from] BacklogError),
     /// The shard rejected the batch, or its outcome is unknown.
     #[error("{}", append_message(.0))]
     #[op(as _0)]
