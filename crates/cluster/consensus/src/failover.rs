@@ -74,7 +74,7 @@ fn build_heartbeat(consensus: &Consensus, lagging: Vec<proto::LaggingReplica>) -
         leads: leads.collect(),
         lagging,
         is_unfit_to_lead: peers.is_unfit_to_lead(peers.node()),
-        is_disk_short: peers.disk().is_backlogged(),
+        is_backlogged: peers.disk().is_backlogged(),
         sent_at_ms: u64::try_from(peers.clock().monotonic().as_millis()).ok(),
     }
 }

@@ -18,7 +18,7 @@ impl Peers {
         health.lost = lost_nodes;
         health.heard = node_set(&beat.heard);
         health.is_unfit_to_lead = beat.is_unfit_to_lead;
-        health.is_backlogged = beat.is_disk_short;
+        health.is_backlogged = beat.is_backlogged;
         drop(health);
 
         self.record_leader_hints(peer.node(), beat);
