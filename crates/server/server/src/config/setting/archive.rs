@@ -17,8 +17,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         key: "archive.cache-bytes",
         kind: Kind::Bytes { min: MIB, max: 1_024 * GIB },
         default: Some("256MiB"),
-        doc: "The cache for data that is read from the archive. Loads in flight use up to as much \
-             again, or eight batches if that is more. Each read in progress also keeps the blocks \
+        doc: "The cache for data that is read from the archive. Loads in flight use up to 1.5 times \
+             that, or eight batches if that is more. Each read in progress also keeps the blocks \
              that it needs. Memory is allocated only when needed.",
     },
     Setting {
