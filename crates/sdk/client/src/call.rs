@@ -181,6 +181,7 @@ impl Shared {
 
         loop {
             attempts += 1;
+            target = self.known_or_any(target);
             let mut called = None;
             let attempt = async {
                 let address = self.address_of(&target).await?;
@@ -414,6 +415,14 @@ impl Shared {
         }
         self.want_refresh();
         original_target.clone()
+    }
+
+    /// A cached leader or coordinator may have been removed. Any node can redirect the call.
+    fn known_or_any(&self, target: Target) -> Target {
+        match target {
+            Target::Node(node) if !self.view.load().nodes.contains_key(&node) => Target::Any,
+            Target::Any | Target::Node(_) | Target::Only(_) => target,
+        }
     }
 
     /// A live node whose address is not in `addresses`.
