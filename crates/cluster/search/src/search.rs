@@ -180,7 +180,7 @@ impl Search {
         if let Some(since) = command.since {
             let log = handle.clone();
             let find = move || log.offset_for_timestamp(since);
-            let reader = ColdReader::random(principal);
+            let reader = ColdReader::random(principal).of_principal();
             let archive_deadline = deadline.halfway(&self.node.clock);
             start = match self.node.read(&reader, Some(archive_deadline), find).await {
                 Ok(Some((offset, _))) => offset,
@@ -217,7 +217,8 @@ impl Search {
                 return Ok(page);
             }
 
-            let load = pin.insert(self.node.load(miss, &ColdReader::sequential(principal)));
+            let load =
+                pin.insert(self.node.load(miss, &ColdReader::sequential(principal).of_principal()));
             load.wait_until(deadline.halfway(clock), clock).await.map_err(FetchError::from)?;
         }
     }

@@ -32,7 +32,7 @@ impl Streams {
             return Ok(());
         }
 
-        let reader = ColdReader::random(principal);
+        let reader = ColdReader::random(principal).of_principal();
         let deadline = Some(deadline.halfway(&self.node.clock));
         let mut loads = Vec::new();
         for offset in offsets {
@@ -63,7 +63,7 @@ impl Streams {
 
         let streams = Arc::clone(self);
         let job = move |_: &Indexes| split_index_error(read(&streams));
-        let reader = ColdReader::random(principal);
+        let reader = ColdReader::random(principal).of_principal();
         self.indexes.run_cold_job(&reader, Some(deadline.halfway(&self.node.clock)), job).await?
     }
 }

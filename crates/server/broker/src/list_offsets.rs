@@ -108,7 +108,7 @@ impl Broker {
         let partitions = queries.iter().map(|query| PartitionId::new(query.topic, query.partition));
         let known = self.node.image_with_partitions(partitions, deadline).await;
         let confirmations = self.confirm_leadership(&known, queries, deadline).await;
-        let reader = ColdReader::random(&principal.to_string());
+        let reader = ColdReader::random(&principal.to_string()).of_principal();
         // If the archive hangs, the local results must still reach the client in time.
         let deadline = deadline.halfway(self.clock());
 

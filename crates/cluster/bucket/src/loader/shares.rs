@@ -41,6 +41,13 @@ impl Reader {
     pub fn random(name: &str) -> Self {
         Self { name: name.into(), is_sequential: false }
     }
+
+    /// Marks the name as a principal's, so that a task of the same name keeps its own share.
+    #[must_use]
+    pub fn of_principal(self) -> Self {
+        let name = format!("principal {}", self.name);
+        Self { name: name.into(), ..self }
+    }
 }
 
 pub(super) type Permits = Vec<OwnedSemaphorePermit>;

@@ -49,7 +49,11 @@ impl<'a> Loads<'a> {
 
     fn cold_reader(&self) -> ColdReader {
         let name = self.principal.to_string();
-        if self.is_sequential { ColdReader::sequential(&name) } else { ColdReader::random(&name) }
+        if self.is_sequential {
+            ColdReader::sequential(&name).of_principal()
+        } else {
+            ColdReader::random(&name).of_principal()
+        }
     }
 
     /// Waits until a load has ended, and forever if there is none. Cancel-safe.

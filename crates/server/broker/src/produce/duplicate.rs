@@ -65,7 +65,7 @@ impl SentBatch {
         if matches!(stored, Err(ReadError::Cold(_))) {
             // Other writes need the permit, and must not wait for the archive.
             drop(permit);
-            let reader = ColdReader::random("duplicates");
+            let reader = ColdReader::random(&format!("producers of {}", partition.topic));
             let deadline = deadline.earlier(Deadline::after(broker.clock(), LOAD_TIMEOUT));
             stored = broker.node.read(&reader, Some(deadline), read).await;
             permit = broker.inner.inspection_permits.acquire().await;
