@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use quipu_client::framework::leaders;
-use quipu_client::{Admin, Alias, Client, GrownTopic, NewTopic, TopicChange, TopicDescription};
+use quipu_client::{
+    Admin, Alias, Client, GrownTopic, NewTopic, PartitionDescription, TopicChange, TopicDescription,
+};
 use quipu_insight::{flows, queues, retention};
 use quipu_types::{ErrorCode, named, stream};
 use serde::Serialize;
@@ -265,7 +267,7 @@ fn warn_of_codec(compression: Option<&String>) {
 struct ListedTopic {
     #[serde(flatten)]
     topic: TopicDescription,
-    /// The size of one replica of all partitions. `None` if the size of a partition is unknown.
+    /// The size of one copy of all records, archived or not. `None` if that of a partition is unknown.
     size_bytes: Option<u64>,
 }
 
@@ -279,7 +281,7 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let has_tickets = topics.iter().any(|topic| topic.approval.is_some());
     let has_restores = topics.iter().any(|topic| topic.restoring.is_some());
     let listed = topics.into_iter().map(|topic| {
-        let size_bytes = topic.partitions.iter().map(|partition| partition.size_bytes).sum();
+        let size_bytes = topic.partitions.iter().map(PartitionDescription::total_bytes).sum();
         ListedTopic { topic, size_bytes }
     });
 

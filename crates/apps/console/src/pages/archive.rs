@@ -45,8 +45,8 @@ pub(super) fn table(partitions: &[PartitionDescription]) -> Markup {
         "Partition",
         "Local start|num m wide",
         "Archive end|num m wide",
-        "Local|num s",
-        "Archived|num s",
+        "Local|num m",
+        "Archived|num m",
         "Unarchived|num m",
     ];
     parts::table("Archive", &columns, rows)

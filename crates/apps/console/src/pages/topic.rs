@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use quipu_client::framework::leaders;
-use quipu_client::{ConfigEntry, TopicDescription};
+use quipu_client::{ConfigEntry, PartitionDescription, TopicDescription};
 use quipu_gateway::Result;
 use quipu_insight::retention::Limits;
 use quipu_insight::summary::Summary;
@@ -183,7 +183,8 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     let buttons = partition_buttons(viewer, &topic, Kind::of_described(&topic, &summary)).await;
     leaders::complete_topics(&viewer.admin, std::slice::from_mut(&mut topic)).await;
     let charts = history::section(viewer, Subject::Topic { name: &topic.name }).await?;
-    let largest_bytes = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
+    let largest_bytes =
+        topic.partitions.iter().filter_map(PartitionDescription::total_bytes).max().unwrap_or(0);
     let archive_totals = archive::is_used_by(&topic).then(|| archive::totals(&topic.partitions));
     let pager = parts::keep_page(viewer, &mut topic.partitions)?;
 
@@ -202,8 +203,8 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
             },
             shown::or_unknown(partition.log_start.map(shown::number)),
             shown::or_unknown(partition.high_watermark.map(shown::number)),
-            shown::or_unknown(partition.size_bytes.map(text::bytes)),
-            chart::meter(partition.size_bytes.unwrap_or(0), largest_bytes),
+            shown::or_unknown(partition.total_bytes().map(text::bytes)),
+            chart::meter(partition.total_bytes().unwrap_or(0), largest_bytes),
         ]
     });
 
@@ -213,7 +214,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
         "Replicas",
         "First offset|num m wide",
         "Next offset|num m",
-        "Size|num s",
+        "Size|num m",
         "Share|l wide",
     ];
     let body = html! {

@@ -69,7 +69,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (sort_link("Written", "rate"), "num s"),
         (html! { "Trend" }, "m wide"),
         (sort_link("Records", "records"), "num m"),
-        (sort_link("Size", "size"), "num s"),
+        (sort_link("Size", "size"), "num m"),
         (html! { "Partitions" }, "num s wide"),
         (sort_link("Worst lag", "lag"), "num l"),
     ];

@@ -58,6 +58,16 @@ pub struct PartitionDescription {
     pub gaps: OffsetGaps,
 }
 
+impl PartitionDescription {
+    /// The size of its records, including those that are only in the archive.
+    #[must_use]
+    pub fn total_bytes(&self) -> Option<u64> {
+        let with_archive =
+            self.archive.map(|it| it.archived_bytes.saturating_add(it.unarchived_bytes));
+        with_archive.or(self.size_bytes)
+    }
+}
+
 /// The cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterDescription {
