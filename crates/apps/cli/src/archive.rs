@@ -1,10 +1,12 @@
 //! `quipu archive`: verifies the archive, and claims it for this cluster.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_backup::Observer;
 use quipu_client::framework::leaders;
+use quipu_client::health::Problem;
 use quipu_client::{Admin, DamagedObject, TopicDescription, TopicPartition, UnknownTopicFolder};
 use quipu_insight::text;
 use quipu_types::TopicName;
@@ -15,10 +17,12 @@ use crate::backup::Bar;
 use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::output::counted;
-use crate::{connect, output};
+use crate::{connect, output, problems};
 
 /// A node holds only a few objects in memory, and its uploads share them with these requests.
 const PARTITIONS_IN_FLIGHT_MAX: usize = 4;
+/// After this time without progress, a verification says what it waits for.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: ArchiveVerb) -> anyhow::Result<()> {
@@ -116,12 +120,37 @@ async fn verify(
     let checks = stream::iter(archived_partitions(&topics))
         .map(|partition| verify_partition(admin, partition, is_thorough, &on_checked))
         .buffered(PARTITIONS_IN_FLIGHT_MAX);
-    let results = bar.during(checks.try_collect::<Vec<_>>()).await?;
+    let checks = Box::pin(checks.try_collect::<Vec<_>>());
+    let results = bar.during(explain_stalls(admin, &bar, &checked_bytes, checks)).await?;
     drop(bar);
 
     print_verifications(global, &results)?;
     output::note(&verdict(&results, is_thorough)?);
     Ok(())
+}
+
+/// Runs `work`, and warns whenever `checked_bytes` has stopped growing.
+async fn explain_stalls<T>(
+    admin: &Admin,
+    bar: &Bar,
+    checked_bytes: &Cell<u64>,
+    mut work: impl Future<Output = T> + Unpin,
+) -> T {
+    loop {
+        let bytes_before = checked_bytes.get();
+        if let Ok(outcome) = tokio::time::timeout(STALLED_AFTER, &mut work).await {
+            return outcome;
+        }
+        if checked_bytes.get() > bytes_before {
+            continue;
+        }
+
+        bar.warn("no progress: the bucket or a partition's leader is slow or unavailable");
+        let is_stall = |problem: &Problem| matches!(problem, Problem::ArchiveStalled { .. });
+        for line in problems::reported(admin, is_stall).await {
+            bar.warn(&line);
+        }
+    }
 }
 
 /// Fails only if the permission is missing, so that one partition does not hide the others.

@@ -37,6 +37,7 @@ pub mod outbox;
 pub mod output;
 pub mod partition;
 pub mod policy;
+mod problems;
 pub mod publish;
 pub mod queue;
 pub mod quota;

@@ -7,11 +7,13 @@ mod reset;
 mod revise;
 
 use anyhow::ensure;
+use quipu_client::Admin;
+use quipu_client::health::Problem;
 use quipu_client::queue::{NewQueue, Queue, Queues};
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::revise::Reviser;
-use quipu_insight::queues::{self, Figures, Status};
+use quipu_insight::queues::{self, Figures, State, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
 
@@ -19,7 +21,7 @@ use crate::args::{Format, Global, QueueConsent, QueueName, QueueVerb};
 use crate::confirm::{confirm, warn_of, warn_of_effect};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
-use crate::{connect, output, start_point, transaction};
+use crate::{connect, output, problems, start_point, transaction};
 
 const DRY_RUN: &str = "nothing was changed (--dry-run)";
 
@@ -57,7 +59,8 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 check_figures(&statuses)
             }
             QueueVerb::Describe(queue) => {
-                let status = find(&queues, &queue).await?;
+                let mut status = find(&queues, &queue).await?;
+                check_reads(&client.admin(), &mut status).await;
                 describe(global, &status)?;
                 transaction::note_delays(&client.admin(), &[&status.topic], &[]).await;
                 Ok(())
@@ -209,6 +212,25 @@ fn cells(figures: &Figures) -> impl Iterator<Item = String> {
         age_ms => duration(age_ms),
     };
     figures.counts().map(|count| count.to_string()).into_iter().chain([wait, age])
+}
+
+/// Marks a queue as stuck, and says why, if its records wait while its topic cannot be read.
+async fn check_reads(admin: &Admin, queue: &mut Status) {
+    let is_waiting =
+        queue.state == State::Behind || queue.total.retrying > 0 || queue.total.backlog > 0;
+    if !is_waiting {
+        return;
+    }
+
+    let name = queue.topic.as_str();
+    let is_failed_read = |problem: &Problem| matches!(problem, Problem::QueueReadFailed { topic, .. } if topic.as_str() == name);
+    let failures = problems::reported(admin, is_failed_read).await;
+    for failure in &failures {
+        output::note(&format!("warning: {failure}"));
+    }
+    if !failures.is_empty() && queue.state != State::Unknown {
+        queue.state = queue.state.min(State::Stuck);
+    }
 }
 
 fn describe(global: &Global, queue: &Status) -> anyhow::Result<()> {

@@ -156,7 +156,7 @@ pub struct Move {
 pub enum State {
     Full,
     NoReceiver,
-    /// A dead letter cannot be stored.
+    /// A dead letter cannot be stored, or the topic cannot be read.
     Stuck,
     Behind,
     /// A record has been unsettled for an hour, although the receivers keep up.
@@ -372,6 +372,8 @@ impl Status {
             "in the log, even if they are due, because the queue is full"
         } else if total.awaits_transaction {
             "in the log, behind an open transaction: see `quipu transaction list`"
+        } else if total.ready == 0 && self.state == State::Stuck {
+            "in the log"
         } else if total.ready == 0 {
             "in the log, just written or just due"
         } else {

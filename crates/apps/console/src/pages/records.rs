@@ -4,9 +4,11 @@
 //! next step, and joins the rows. `before` is where a step starts, and `after` where the live view ends.
 //! With the oldest first, a step starts at `after`.
 
+use std::time::Duration;
+
 use maud::{Markup, html};
-use quipu_client::{End, Start, TimestampMs};
-use quipu_gateway::Result;
+use quipu_client::{End, ErrorCode, Start, TimestampMs, TopicDescription};
+use quipu_gateway::{Problem, Result};
 use quipu_insight::extent::{Cursor, Extent, PARTITIONS_MAX};
 use quipu_insight::filter::{Content, TextKind};
 use quipu_insight::scan;
@@ -36,6 +38,8 @@ const COLUMNS_MAX: usize = 12;
 /// A narrow screen hides the automatic columns after this many.
 const NARROW_COLUMNS: usize = 3;
 const CELL_CHARS: usize = 160;
+/// Shorter than the timeout of a page, so that a hanging bucket does not hide the topic's tabs.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// What the table needs of a record.
 struct Row {
@@ -187,9 +191,24 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (head)
         (tools(viewer, topic.partitions.len()))
         div #volume data-src=(volume) data-every=[refresh.seconds()] data-lazy {}
-        (step(viewer).await.unwrap_or_else(|problem| parts::problem(&problem)))
+        (first_step(viewer, &topic).await.unwrap_or_else(|problem| parts::problem(&problem)))
     };
     Reply::page(&topic.name, Refresh::Never, body)
+}
+
+async fn first_step(viewer: &Viewer, topic: &TopicDescription) -> Result<Markup> {
+    let reading = Box::pin(step(viewer));
+    if !super::archive::is_used_by(topic) {
+        return reading.await;
+    }
+
+    tokio::time::timeout(ARCHIVE_TIMEOUT, reading).await.unwrap_or_else(|_| {
+        let detail = format!(
+            "the records were not read within {ARCHIVE_TIMEOUT:?}: the archive's bucket may be \
+             slow or unavailable"
+        );
+        Err(Problem::new(ErrorCode::DeadlineExceeded, detail))
+    })
 }
 
 pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
