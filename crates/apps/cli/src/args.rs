@@ -286,7 +286,7 @@ pub enum Command {
     /// Shows dead letters (events that services failed to process) and sends them again.
     #[command(subcommand)]
     Dlq(DlqVerb),
-    /// Verifies and claims the archive, which keeps older events in a bucket (tiered storage).
+    /// Verifies and claims the archive of older events (tiered storage).
     #[command(subcommand)]
     Archive(ArchiveVerb),
     /// Erases the events of a key, such as a customer, from every replica.
