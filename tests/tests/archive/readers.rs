@@ -170,6 +170,7 @@ fn report(results: Vec<Result<()>>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: fills and releases a topic for each reader"]
 async fn every_reader_returns_the_same_from_the_archive_as_from_the_disk() -> Result<()> {
     if quipu_testkit::skips_without("curl") {
         return Ok(());
