@@ -59,11 +59,13 @@ const LATER: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_of_metrics_has_what_a_node_exports_and_nothing_else() -> Result<()> {
+    let archive = tempfile::tempdir()?;
     let mut options = ClusterOptions { nodes: 1, ..ClusterOptions::default() };
     options.settings.push("canary.interval=100ms".to_owned());
+    options.settings.push(format!("archive.url={}", archive.path().display()));
     let cluster = Cluster::start_with(options).await?;
     let client = cluster.client().await?;
-    client.admin().create_topic(NewTopic::new("fees")).await?;
+    client.admin().create_topic(NewTopic::new("fees").set("archive", "on")).await?;
     client.admin().create_topic(NewTopic::store("cases").partitions(1)).await?;
     client.publish(NewRecord::new("fees", "1")).await?;
     client.queues().declare(NewQueue::new("fees", "billing")).await?;

@@ -3,15 +3,18 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_client::NewRecord;
+use quipu_client::{NewRecord, NewTopic};
 use quipu_testkit::until;
 
 use super::{Bench, MARKER, WAIT, marked};
+use crate::archive::rig::{an_hour_ago, archived};
 
 const PAGE: &str = include_str!("../../../../docs/how-to/erase.md");
 const TOPICS: [&str; 2] = ["jobs", "jobs.dlq"];
 const STORES: [&str; 2] = ["people", "people.snapshots"];
-const SETTINGS: [&str; 4] = [
+const ARCHIVED: &str = "ledger";
+const SETTINGS: [&str; 5] = [
+    "archive.check-interval=500ms",
     "audit.enabled=true",
     "storage.checkpoint-interval=500ms",
     "storage.retention-interval=200ms",
@@ -55,6 +58,23 @@ async fn fill(bench: &Bench) -> Result<()> {
     Ok(())
 }
 
+/// The same for [`ARCHIVED`]. Waits until an object has the marker.
+async fn fill_archive(bench: &Bench, archive: &Path) -> Result<()> {
+    bench.client.admin().create_topic(archived(NewTopic::new(ARCHIVED).partitions(1))).await?;
+    let producer = bench.client.producer().build()?;
+    for key in [MARKER, MARKER, "Ford"] {
+        let record = NewRecord::new(ARCHIVED, key).key(key).timestamp(an_hour_ago());
+        drop(producer.enqueue(record).await?);
+    }
+    producer.flush().await?;
+
+    until("an upload", WAIT, || async move {
+        ensure!(!marked(archive)?.is_empty(), "no object has the marker");
+        Ok(())
+    })
+    .await
+}
+
 fn dead_letter(topic: &str, key: &str, offset: &str) -> NewRecord {
     NewRecord::new(topic, key)
         .key(key)
@@ -64,7 +84,7 @@ fn dead_letter(topic: &str, key: &str, offset: &str) -> NewRecord {
 }
 
 async fn erase(bench: &Bench, location: &str) -> Result<()> {
-    let start = format!("erase start --key {MARKER} --topic jobs,people --wait --yes");
+    let start = format!("erase start --key {MARKER} --topic jobs,people,{ARCHIVED} --wait --yes");
     bench.expect(&format!("{start} --backup {location}"), 0, "erasure 1 is saved").await?;
     let exported = bench.run(&format!("export jobs --backup {location}")).await?;
     ensure!(exported.contains("Ford") && !exported.contains(MARKER), "{exported}");
@@ -78,7 +98,7 @@ async fn erase(bench: &Bench, location: &str) -> Result<()> {
 }
 
 async fn trim(bench: &Bench) -> Result<()> {
-    for topic in TOPICS.into_iter().chain(STORES) {
+    for topic in TOPICS.into_iter().chain(STORES).chain([ARCHIVED]) {
         bench.run(&format!("topic trim {topic} -p 0 --before 2 --force --yes")).await?;
     }
     Ok(())
@@ -101,7 +121,7 @@ async fn has_only_other_keys(bench: &Bench, command: &str) -> Result<()> {
     Ok(())
 }
 
-async fn check(bench: &Bench, backups: &Path, place: &str) -> Result<()> {
+async fn check(bench: &Bench, backups: &Path, archive: &Path, place: &str) -> Result<()> {
     let node = bench.cluster.nodes()[0].dir();
     match place {
         "segments" => becomes_clean(&node.join("data/partitions")).await,
@@ -114,17 +134,24 @@ async fn check(bench: &Bench, backups: &Path, place: &str) -> Result<()> {
         "snapshots of a store" => {
             has_only_other_keys(bench, "replay people.snapshots --from start").await
         }
+        "archive" => becomes_clean(archive).await,
         "backups" => becomes_clean(backups).await,
         _ => bail!("this place needs a check"),
     }
 }
 
 async fn walk(removal: Removal) -> Result<()> {
-    let bench = Bench::start(1, &SETTINGS).await?;
+    let archive = tempfile::tempdir()?;
+    let archive_url = format!("archive.url={}", archive.path().display());
+    let mut settings = SETTINGS.to_vec();
+    settings.push(&archive_url);
+    let bench = Bench::start(1, &settings).await?;
+
     let backups = tempfile::tempdir()?;
     // A search of encrypted files would prove nothing.
     let location = format!("{} --unencrypted", backups.path().display());
     Box::pin(fill(&bench)).await?;
+    Box::pin(fill_archive(&bench, archive.path())).await?;
     bench.run(&format!("backup create {location}")).await?;
     ensure!(marked(backups.path())?.len() >= TOPICS.len() + STORES.len());
 
@@ -136,7 +163,7 @@ async fn walk(removal: Removal) -> Result<()> {
     bench.run(&format!("backup prune {location} --keep 0s --grace 0s")).await?;
 
     for place in documented_places()? {
-        Box::pin(check(&bench, backups.path(), place)).await.context(place)?;
+        Box::pin(check(&bench, backups.path(), archive.path(), place)).await.context(place)?;
     }
     Ok(())
 }
