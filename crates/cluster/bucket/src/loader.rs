@@ -16,6 +16,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_partition::archive::{Miss, Piece, PieceKey};
@@ -29,7 +30,7 @@ use crate::metrics;
 use cache::Cache;
 use flight::{Failure, Flight};
 pub use shares::Reader;
-use shares::Shares;
+use shares::{Shares, Turn};
 use unread::Unread;
 
 /// How long a load and its pieces are kept for a reader that does not wait for them.
@@ -121,11 +122,24 @@ impl Loader {
         mut read: impl FnMut() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
         let mut pins = VecDeque::new();
+        let mut turn = None::<Turn>;
         loop {
             let job = move || (read(), read);
             let (result, returned) = run_blocking(job).await.map_err(|_| ReadError::Closed)?;
             let Err(ReadError::Cold(miss)) = result else { return result };
             read = returned;
+
+            if turn.is_none() && !pins.is_empty() {
+                turn = self.turn(reader).now_or_never();
+                if turn.is_none() {
+                    // Any number of reads may wait here, so they must pin nothing.
+                    let late = ArchiveError::from(&miss);
+                    drop(miss);
+                    pins.clear();
+                    turn = Some(Box::pin(self.wait_for_turn(reader, deadline)).await.ok_or(late)?);
+                    continue;
+                }
+            }
 
             let load = self.load(miss, reader);
             match deadline {
@@ -137,6 +151,17 @@ impl Loader {
                 pins.pop_front();
             }
             pins.push_back((load.miss.piece(), load.miss));
+        }
+    }
+
+    fn turn(&self, reader: &Reader) -> BoxFuture<'static, Turn> {
+        self.0.state.lock().shares.turn(reader)
+    }
+
+    async fn wait_for_turn(&self, reader: &Reader, deadline: Option<Deadline>) -> Option<Turn> {
+        match deadline {
+            Some(deadline) => deadline.timeout(&self.0.clock, self.turn(reader)).await.ok(),
+            None => Some(self.turn(reader).await),
         }
     }
 

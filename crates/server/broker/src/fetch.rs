@@ -183,9 +183,15 @@ impl Broker {
             let pins = loads.take_ended(&mut fetch.positions);
             fetch.refresh_bounds();
             if fetch.has_work() {
+                let mut deadline = command.deadline;
+                if !pins.is_empty() || !loads.is_empty() {
+                    // A client that reads no responses must not pin loaded pieces for long.
+                    deadline = deadline.earlier(Deadline::after(self.clock(), ARCHIVE_WAIT));
+                }
+
                 let memory = &self.inner.fetch_memory;
                 let reserving = memory.reserve(&command.quota, &mut permit, fetch.bytes_wanted());
-                let reservation = command.deadline.timeout(self.clock(), reserving).await;
+                let reservation = deadline.timeout(self.clock(), reserving).await;
                 // Without more memory, the response has only what was read so far.
                 let Ok(Some(Reservation { permits, bytes_max })) = reservation else { break };
                 fetch.bytes_max = fetch.bytes_max.min(bytes_max);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use quipu_partition::ArchiveError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -13,6 +14,8 @@ use super::unavailable;
 const READER_REQUESTS_MAX: usize = 16;
 /// The loads that one reader may have queued. A fetch starts one for each cold partition.
 const READER_QUEUE_MAX: usize = 4_096;
+/// The reads of one reader that may pin loaded pieces while they wait for another.
+pub(super) const READER_TURNS_MAX: usize = 32;
 /// The sizes of the shared pools, as multiples of one reader's.
 const SEQUENTIAL_SHARES: usize = 2;
 const PINNED_SHARES: usize = 2;
@@ -56,6 +59,7 @@ struct Pool {
     queue: Arc<Semaphore>,
     requests: Arc<Semaphore>,
     memory_kib: Arc<Semaphore>,
+    turns: Arc<Semaphore>,
 }
 
 pub(super) struct Shares {
@@ -88,6 +92,13 @@ pub(super) struct Reservation<T> {
     _pinned: Option<(T, OwnedSemaphorePermit)>,
 }
 
+/// Allows one read to pin the pieces of several loads.
+pub(super) struct Turn {
+    _permits: Permits,
+    /// Keeps the reader from being forgotten.
+    _pools: Vec<Arc<Pool>>,
+}
+
 impl Pool {
     fn new(shares: usize, load_kib_max: u32) -> Arc<Self> {
         let semaphore = |per_share: usize| Arc::new(Semaphore::new(shares * per_share));
@@ -95,6 +106,7 @@ impl Pool {
             queue: semaphore(READER_QUEUE_MAX),
             requests: semaphore(READER_REQUESTS_MAX),
             memory_kib: semaphore(READER_LOADS_MIN * load_kib_max as usize),
+            turns: semaphore(READER_TURNS_MAX),
         })
     }
 }
@@ -122,12 +134,7 @@ impl Shares {
 
     /// Queues a load of this size.
     pub(super) fn admit(&mut self, reader: &Reader, bytes: u64) -> Result<Admission, ArchiveError> {
-        let mut pools = vec![self.pool_of(reader)];
-        if reader.is_sequential {
-            pools.push(Arc::clone(&self.sequential));
-        }
-        pools.push(Arc::clone(&self.node));
-
+        let pools = self.pools_of(reader);
         let mut queued = Vec::new();
         for pool in &pools {
             let permit = Arc::clone(&pool.queue).try_acquire_owned();
@@ -152,6 +159,24 @@ impl Shares {
         Reservation { _reader_memory: kept, _pinned: permit.map(|permit| (pins, permit)) }
     }
 
+    /// Waits until another read of this reader may pin the pieces of several loads.
+    pub(super) fn turn(&mut self, reader: &Reader) -> BoxFuture<'static, Turn> {
+        let pools = self.pools_of(reader);
+        Box::pin(async move {
+            let permits = acquire(&pools, |pool| &pool.turns, 1).await;
+            Turn { _permits: permits, _pools: pools }
+        })
+    }
+
+    fn pools_of(&mut self, reader: &Reader) -> Vec<Arc<Pool>> {
+        let mut pools = vec![self.pool_of(reader)];
+        if reader.is_sequential {
+            pools.push(Arc::clone(&self.sequential));
+        }
+        pools.push(Arc::clone(&self.node));
+        pools
+    }
+
     fn pool_of(&mut self, reader: &Reader) -> Arc<Pool> {
         if let Some(pool) = self.readers.get(reader) {
             return Arc::clone(pool);
@@ -170,22 +195,26 @@ impl Shares {
 impl Admission {
     /// Waits for the memory of the load, and until another request may be sent.
     pub(super) async fn grant(self) -> Grant {
-        let memory = self.acquire(|pool| &pool.memory_kib, self.kib).await;
-        let mut request = self.acquire(|pool| &pool.requests, 1).await;
+        let memory = acquire(&self.pools, |pool| &pool.memory_kib, self.kib).await;
+        let mut request = acquire(&self.pools, |pool| &pool.requests, 1).await;
 
         // A load keeps its place in the queues until its request has ended.
         request.extend(self.queued);
         Grant { memory, request }
     }
+}
 
-    async fn acquire(&self, resource: fn(&Pool) -> &Arc<Semaphore>, count: u32) -> Permits {
-        let mut permits = Vec::new();
-        for pool in &self.pools {
-            let permit = Arc::clone(resource(pool)).acquire_many_owned(count).await;
-            permits.push(permit.expect("the semaphore is never closed"));
-        }
-        permits
+async fn acquire(
+    pools: &[Arc<Pool>],
+    resource: fn(&Pool) -> &Arc<Semaphore>,
+    count: u32,
+) -> Permits {
+    let mut permits = Vec::new();
+    for pool in pools {
+        let permit = Arc::clone(resource(pool)).acquire_many_owned(count).await;
+        permits.push(permit.expect("the semaphore is never closed"));
     }
+    permits
 }
 
 fn to_kib(bytes: u64) -> u32 {

@@ -291,3 +291,23 @@ async fn runs_that_are_never_read_leave_memory_for_further_loads() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_without_a_turn_pins_nothing_and_delays_no_other_reader() {
+    let twins = plain_twins(0);
+    let reader = Reader::random("a");
+    let index = miss_at(&twins, 40);
+    let mut turns = Vec::new();
+    for _ in 0..shares::READER_TURNS_MAX {
+        turns.push(twins.loader.turn(&reader).await);
+    }
+
+    let mut read = Box::pin(read_at(&twins, &reader, 40));
+    tokio::time::timeout(LATENCY, &mut read).await.unwrap_err();
+    assert_eq!(twins.bucket.requests(), 1);
+    assert!(index.piece().is_none());
+    read_at(&twins, &Reader::random("b"), 80).await.unwrap();
+
+    drop(turns);
+    read.await.unwrap();
+}

@@ -47,6 +47,10 @@ impl<'a> Loads<'a> {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
     fn cold_reader(&self) -> ColdReader {
         let name = self.principal.to_string();
         if self.is_sequential {
