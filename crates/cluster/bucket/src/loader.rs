@@ -6,6 +6,7 @@
 mod cache;
 mod flight;
 mod shares;
+mod surplus;
 #[cfg(test)]
 mod tests;
 mod unread;
@@ -31,6 +32,7 @@ use cache::Cache;
 use flight::{Failure, Flight};
 pub use shares::Reader;
 use shares::{Shares, Turn};
+use surplus::Surplus;
 use unread::Unread;
 
 /// How long a load and its pieces are kept for a reader that does not wait for them.
@@ -53,6 +55,8 @@ struct Shared {
     clock: Clock,
     tasks: TaskGroup,
     state: Mutex<State>,
+    /// Has its own lock, because reads of local records use it too.
+    surplus: Mutex<Surplus>,
 }
 
 struct State {
@@ -105,6 +109,7 @@ impl Loader {
             clock,
             tasks: tasks.child("loader"),
             state: Mutex::new(state),
+            surplus: Mutex::new(Surplus::new(cache_bytes)),
         }))
     }
 
@@ -186,6 +191,17 @@ impl Loader {
             Ok(flight) => Load { miss, outcome: flight.join(key, now), previous_failure },
             Err(error) => Load::done(miss, Err(error)),
         }
+    }
+
+    /// The downloaded bytes to charge to a principal's quota in addition to `delivered_bytes`.
+    /// Call it before each request too, because downloads count only after a call.
+    #[must_use]
+    pub fn take_surplus(&self, principal: &str, delivered_bytes: u64) -> u64 {
+        if self.0.bucket.is_none() {
+            return 0;
+        }
+        let reader = Reader::random(principal).of_principal();
+        self.0.surplus.lock().take(&reader, delivered_bytes, self.0.clock.monotonic())
     }
 
     /// Drops the cached data of a topic. A load in flight does not cache an object that has been

@@ -279,6 +279,7 @@ impl Task {
                 return Err(if error.is_damage() { damaged(cause) } else { unavailable(cause) });
             }
         };
+        shared.surplus.lock().add(&self.reader, self.request.size_bytes());
 
         let request = Arc::clone(&self.request);
         let verified = run_blocking(move || request.accept(&response)).await;

@@ -50,6 +50,11 @@ impl Caller {
         if !self.has_quotas() {
             return Ok(());
         }
+        if usage == Usage::Fetch {
+            // Loads from the archive outlive the requests that have started them.
+            self.charge_read([0]);
+        }
+
         let deadline = Deadline::after(self.clock(), timeout);
         for (limit, amount) in usage.charges() {
             // Boxed, so that it does not enlarge the future of every request.
@@ -106,10 +111,12 @@ impl Caller {
         self.charge_read(batch_sizes);
     }
 
-    /// Charges the sum of `bytes` to the limit on fetching.
+    /// Charges the sum of `bytes`, and unused downloads from the archive, to the limit on fetching.
     pub(super) fn charge_read(&self, bytes: impl IntoIterator<Item = u64>) {
         if self.has_quotas() {
-            self.meter(Limit::Fetch).charge(bytes.into_iter().sum());
+            let bytes: u64 = bytes.into_iter().sum();
+            let surplus = self.broker().node.loader.take_surplus(self.principal().as_str(), bytes);
+            self.meter(Limit::Fetch).charge(bytes + surplus);
         }
     }
 
