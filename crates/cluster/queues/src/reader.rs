@@ -200,7 +200,7 @@ impl Reader {
     ) -> Result<(), QueueError> {
         let partition = handle.id();
         let generation = self.cache.lock().generation;
-        let reader = self.cold_reader(partition, offset, ahead_bytes);
+        let reader = self.cold_reader(partition, offset);
         let read = move || handle.read_committed(offset, ahead_bytes);
         let result = Box::pin(self.node.read(&reader, None, read)).await;
         let stored = result.map_err(|error| self.report_failure(partition, offset, &error))?;
@@ -219,15 +219,10 @@ impl Reader {
     }
 
     /// The queues of a topic share their batches, and therefore their share of the node's loads.
-    fn cold_reader(
-        &self,
-        partition: PartitionId,
-        offset: Offset,
-        ahead_bytes: usize,
-    ) -> ColdReader {
+    fn cold_reader(&self, partition: PartitionId, offset: Offset) -> ColdReader {
         let name = format!("queues of {}", partition.topic);
         let previous = Offset::new(offset.get().saturating_sub(1));
-        let continues_scan = ahead_bytes > 0 && self.cached(partition, previous).is_some();
+        let continues_scan = self.cached(partition, previous).is_some();
         if continues_scan { ColdReader::sequential(&name) } else { ColdReader::random(&name) }
     }
 
