@@ -68,6 +68,9 @@ pub enum QueueError {
     #[error("the records are locked for their dead letters, but one cannot be read: {reason}")]
     #[op(Internal, effect = Unknown, retry = RETRY_LATER)]
     LockedUnread { reason: String },
+    #[error("the verdicts are applied, but an outcome is not known yet; send them again: {reason}")]
+    #[op(PartitionNotReady, effect = Unknown, retry = RETRY_LATER)]
+    SettledUnchecked { reason: String },
     #[error(
         "offset {offset} cannot be run or dead-lettered while queues track more than \
          {PARTITION_QUEUE_ENTRIES_MAX} records of its partition: settle or drop some, and retry"

@@ -10,8 +10,9 @@ use quipu_types::limits::QUEUE_CALL_ITEMS_MAX;
 use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict};
 
 use crate::error::{QueueError, check_bounds};
-use crate::led::LedPartition;
+use crate::led::{LedPartition, stable_log, subject};
 use crate::queues::{QueueRef, Queues};
+use crate::runner::Runner;
 
 impl Queues {
     /// Applies verdicts, and returns one outcome for each. Dropping the future may not cancel them.
@@ -27,15 +28,25 @@ impl Queues {
     ) -> Result<Vec<SettleOutcome>, QueueError> {
         check_bounds("the number of settlements", settlements.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
 
-        let (led, queue) = self.route(queue, partition, deadline).await?;
+        let (led, record) = self.route(queue, partition, deadline).await?;
         let now = self.node.cluster_time();
-        let rules = led.rules(&limit_pauses(&led, &queue.settings, &settlements)?);
-        let command = Command::Settle { queue: queue.id, now, rules, settlements };
+        let rules = led.rules(&limit_pauses(&led, &record.settings, &settlements)?);
+        let offsets: Vec<_> = settlements.iter().map(|it| it.offset).collect();
+        let command = Command::Settle { queue: record.id, now, rules, settlements };
 
         let Reply::Settled(outcomes) = led.propose(command, deadline).await? else {
             return Err(ControlError::Reply.into());
         };
-        Ok(outcomes)
+
+        let log = stable_log(&led.handle);
+        let check =
+            led.state().settle_check(subject(&queue.name, &record), log, &offsets, &outcomes);
+        let Some(check) = check else { return Ok(outcomes) };
+        let runner = Runner::new(self, &led.handle, check);
+        match Box::pin(runner.page(deadline, |_| false)).await {
+            Ok(check) => Ok(check.into_outcomes()),
+            Err(error) => Err(QueueError::SettledUnchecked { reason: error.to_string() }),
+        }
     }
 }
 

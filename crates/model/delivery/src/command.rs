@@ -192,7 +192,8 @@ pub enum Reply {
     UnknownQueue,
     /// The records that were locked, in offset order.
     Received(Vec<Delivery>),
-    /// The outcome of each settlement, in the order of the command.
+    /// The outcome of each settlement, in the order of the command. A client gets them only after
+    /// [`Queues::settle_check`](crate::Queues::settle_check).
     Settled(Vec<SettleOutcome>),
     /// The outcomes of the first records, as far as their entries fit, and the locks on those that
     /// the caller must dead-letter.

@@ -32,6 +32,7 @@ mod queue;
 mod queues;
 mod record;
 mod renewal;
+mod settle_check;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -53,5 +54,6 @@ pub use queue::Queue;
 pub use queues::{Queues, STATE_BYTES_MAX};
 pub use quipu_types::queue::{EntryState, Verb};
 pub use record::{Subject, delivers, due, size};
+pub use settle_check::SettleCheck;
 pub use survey::{Inquiry, Listing, Reviser};
 pub use view::{EntryView, Summary, Totals, Waiting};

@@ -172,7 +172,7 @@ impl Placer {
     }
 
     /// The place that a mark gives a record. It overrides how the record was published.
-    fn place_marked(
+    pub(crate) fn place_marked(
         &self,
         index: Option<&dyn Index>,
         offset: Offset,

@@ -10,6 +10,7 @@ use quipu_types::{Offset, OffsetGaps, Progress, TimestampMs};
 use super::*;
 
 mod finality;
+mod late_acks;
 mod model;
 mod partition;
 mod sources;

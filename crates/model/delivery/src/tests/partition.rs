@@ -210,10 +210,24 @@ impl Partition {
 
     /// Nacks with a pause, or else acks.
     pub(super) fn settle(&mut self, queue: QueueId, delivery: Delivery, pause_ms: Option<u64>) {
+        assert_eq!(self.try_settle(queue, delivery, pause_ms), SettleOutcome::Done);
+    }
+
+    pub(super) fn try_settle(
+        &mut self,
+        queue: QueueId,
+        delivery: Delivery,
+        pause_ms: Option<u64>,
+    ) -> SettleOutcome {
         let Delivery { offset, lock, .. } = delivery;
         let verdict = if pause_ms.is_some() { Verdict::Nack } else { Verdict::Ack };
         let settlements = vec![Settlement { offset, lock, verdict, pause_ms }];
         let command = Command::Settle { queue, now: self.now, rules: self.rules(), settlements };
-        assert_eq!(self.apply(&command), Reply::Settled(vec![SettleOutcome::Done]));
+        let Reply::Settled(outcomes) = self.apply(&command) else { panic!() };
+
+        match self.queues.settle_check(self.subject(queue), self.log(), &[offset], &outcomes) {
+            Some(check) => self.finish(check).into_outcomes()[0],
+            None => outcomes[0],
+        }
     }
 }

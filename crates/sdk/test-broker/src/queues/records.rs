@@ -134,7 +134,8 @@ fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
 }
 
 pub(crate) fn settle(state: &mut State, request: v1::SettleRequest) -> Result<v1::SettleResponse> {
-    let (topic, queue) = find(state, &request.queue.unwrap_or_default())?;
+    let reference = request.queue.unwrap_or_default();
+    let (topic, queue) = find(state, &reference)?;
     let now = state.clock.now();
 
     let mut settlements = Vec::new();
@@ -151,11 +152,18 @@ pub(crate) fn settle(state: &mut State, request: v1::SettleRequest) -> Result<v1
     settings.longest_pause = settings.longest_pause.min(limit);
 
     let rules = Rules::from(&settings);
+    let offsets: Vec<_> = settlements.iter().map(|it| it.offset).collect();
     let command = Command::Settle { queue: queue.id, now, rules, settlements };
     let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
-    let Reply::Settled(outcomes) = partition.apply(&command) else {
+    let Reply::Settled(mut outcomes) = partition.apply(&command) else {
         unreachable!("{SYNCED}");
     };
+
+    let subject = subject(&reference.name, &queue);
+    let log = partition.progress();
+    if let Some(check) = partition.queues.settle_check(subject, log, &offsets, &outcomes) {
+        outcomes = partition.finish(check).into_outcomes();
+    }
 
     let outcomes = outcomes.into_iter().map(v1::settle_response::Outcome::encode).collect();
     Ok(v1::SettleResponse { outcomes, error: None })
