@@ -79,6 +79,25 @@ pub(super) fn decode_response(bytes: Bytes) -> Result<Piece, String> {
     Ok(Piece { progress: header.progress, skipped: skipped.map(Arc::new), batches })
 }
 
+/// Pauses the move of an archived partition before it fills the disk of a follower. That follower
+/// would reject entries, and so not learn of the uploads that allow it to release segments.
+fn check_target_disks(local: &Node, partition: PartitionId) -> Result<(), String> {
+    let image = local.image();
+    let Some(moving) = image.move_of(partition) else { return Ok(()) };
+    if image.topic_by_id(&partition.topic).is_none_or(|topic| !topic.config.is_archived) {
+        return Ok(());
+    }
+
+    for node in image.replica_nodes(moving.to) {
+        if local.consensus.is_alive(node) && local.consensus.is_unfit_to_lead(node) {
+            return Err(format!(
+                "the copy waits for node {node}, which has a low or hung disk, or is stopping"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the stored batches of a partition that is moving away, starting at an offset, and the
 /// partition's bounds on this node.
 pub(super) async fn serve_piece(
@@ -93,6 +112,11 @@ pub(super) async fn serve_piece(
     let hosted = shard.hosted_partition(partition);
     let HostedPartition { handle, ownership, .. } =
         hosted.ok_or("the shard does not host the partition")?;
+
+    // A sealed partition is unavailable until its move ends, so that move must not wait.
+    if ownership.is_open() {
+        check_target_disks(&local, partition)?;
+    }
 
     // Read the section first, so that it fits the progress.
     let archive = handle.archive();
