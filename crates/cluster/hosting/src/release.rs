@@ -45,15 +45,20 @@ struct Replica {
 }
 
 impl Replica {
+    fn is_wholly_held(&self) -> bool {
+        self.handle.held_start().is_some_and(|start| start <= self.handle.local_start())
+    }
+
     fn local_log(&self, now: TimestampMs) -> LocalLog {
         let handle = &self.handle;
         let local_start = handle.local_start();
         let mut segments = handle.dated_segments(now, self.limits.ahead_ms);
         segments.retain(|segment| segment.next > local_start);
+        let releasable_end = handle.releasable_end();
 
         LocalLog {
             segments,
-            archive_end: handle.releasable_end(),
+            archive_end: handle.held_start().unwrap_or(releasable_end).min(releasable_end),
             limits: self.limits,
             may_seal: self.may_seal,
             damaged_at: self.damaged_at,
@@ -105,7 +110,7 @@ impl Task {
         }
 
         replicas.retain(|id, _| self.retry_at.get(id).is_none_or(|at| *at <= started_at));
-        replicas.retain(|_, replica| !replica.handle.eraser().is_held());
+        replicas.retain(|_, replica| !replica.is_wholly_held());
         if replicas.is_empty() {
             return;
         }

@@ -468,7 +468,7 @@ impl Partition {
             .mark_checkpoint_durable(self.checkpointed_log_start, self.checkpointed_stable);
 
         let mut local_start = self.checkpointed_log_start;
-        if self.log.is_held() {
+        if self.log.is_held_below(local_start.max(self.checkpointed_released_end)) {
             // While a reader holds the log's files, no segments are deleted. The next checkpoint
             // tries again.
             self.is_dirty = true;

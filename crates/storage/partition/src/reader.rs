@@ -131,7 +131,7 @@ impl PartitionHandle {
     }
 
     /// Requests the deletion of the sealed segments below `to` that are completely archived. It
-    /// happens when the next checkpoint is durable, or a later one while a [`Hold`] exists.
+    /// happens when the next checkpoint is durable, or a later one while a [`Hold`] needs them.
     pub fn release(&self, to: Offset) {
         let to = to.min(self.releasable_end());
         let extents = self.log.extents();
@@ -277,6 +277,12 @@ impl PartitionHandle {
     #[must_use]
     pub fn hold(&self) -> Hold {
         self.log.hold()
+    }
+
+    /// The lowest offset that any [`Hold`] needs.
+    #[must_use]
+    pub fn held_start(&self) -> Option<Offset> {
+        self.log.held_start()
     }
 
     /// Like [`Self::hold`], for the archived objects from `start` on.

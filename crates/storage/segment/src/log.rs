@@ -325,7 +325,7 @@ impl SegmentLog {
     pub fn trim(&mut self, log_start: Offset) -> Result<TrimReport, WriteError> {
         self.check_running()?;
         self.shared.advance_durable_log_start(log_start);
-        if self.is_held() {
+        if self.is_held_below(log_start) {
             return Ok(TrimReport::default());
         }
 
@@ -424,10 +424,11 @@ impl SegmentLog {
         self.shared.size_bytes()
     }
 
-    /// Whether a reader currently prevents the deletion of the log's files.
+    /// Whether a reader currently prevents a trim up to `end`. A hold that has not advanced
+    /// prevents every trim, so it also keeps the files that a reset has discarded.
     #[must_use]
-    pub fn is_held(&self) -> bool {
-        self.shared.is_held()
+    pub fn is_held_below(&self, end: Offset) -> bool {
+        self.shared.held_start().is_some_and(|start| start == Offset::ZERO || start < end)
     }
 
     /// Returns a reader, which is cheap to clone.

@@ -3,8 +3,8 @@
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -80,9 +80,8 @@ pub(crate) struct Shared {
     /// The base offset of an active segment that must be sealed regardless of its size, or
     /// [`NO_SEGMENT`].
     to_seal: AtomicU64,
-    /// Each [`Hold`] on the log has a clone of this `Arc`, so its reference count shows whether any
-    /// exists.
-    held: Arc<()>,
+    /// The start of each [`Hold`] on the log.
+    holds: Mutex<Vec<Weak<AtomicU64>>>,
     /// See [`SegmentReader::damaged_at_open`].
     pub(crate) damaged_at_open: Vec<Offset>,
 }
@@ -91,7 +90,14 @@ pub(crate) struct Shared {
 /// stays readable to its end, even after the log start has passed it.
 #[derive(Debug)]
 pub struct Hold {
-    _held: Arc<()>,
+    start: Arc<AtomicU64>,
+}
+
+impl Hold {
+    /// Allows a trim up to `start`, because the holder reads nothing below it any more.
+    pub fn advance(&self, start: Offset) {
+        self.start.fetch_max(start.get(), Ordering::AcqRel);
+    }
 }
 
 /// Whether a new file has replaced its segments.
@@ -191,7 +197,17 @@ impl SegmentReader {
     /// Keeps all existing files until the hold is dropped; see [`Hold`].
     #[must_use]
     pub fn hold(&self) -> Hold {
-        Hold { _held: Arc::clone(&self.shared().held) }
+        let start = Arc::new(AtomicU64::new(0));
+        let mut holds = self.shared().holds.lock();
+        holds.retain(|hold| hold.strong_count() > 0);
+        holds.push(Arc::downgrade(&start));
+        Hold { start }
+    }
+
+    /// The lowest offset that any hold needs.
+    #[must_use]
+    pub fn held_start(&self) -> Option<Offset> {
+        self.shared().held_start()
     }
 
     /// Whether any hold exists.
@@ -225,14 +241,20 @@ impl Shared {
             durable_sealed_end,
             durable_log_start: AtomicU64::new(0),
             to_seal: AtomicU64::new(NO_SEGMENT),
-            held: Arc::default(),
+            holds: Mutex::default(),
             damaged_at_open,
         }
     }
 
     /// Whether any hold exists.
     pub(crate) fn is_held(&self) -> bool {
-        Arc::strong_count(&self.held) > 1
+        self.held_start().is_some()
+    }
+
+    pub(crate) fn held_start(&self) -> Option<Offset> {
+        let holds = self.holds.lock();
+        let starts = holds.iter().filter_map(Weak::upgrade);
+        starts.map(|start| Offset::new(start.load(Ordering::Acquire))).min()
     }
 
     /// Replaces the set of segments with the result of `change`.

@@ -56,6 +56,12 @@ impl SnapshotSource for Source {
         let have =
             Have::open(have).map_err(|error| failed("read", "the follower's progress", error))?;
 
+        if cursor.part == 0 && cursor.position == 0 {
+            for partition in &self.partitions {
+                partition.hold_from(first_missing(&partition.row, &have));
+            }
+        }
+
         let mut chunk = ChunkBuilder::new();
         while chunk.len() < CHUNK_BYTES {
             let row_index = usize::try_from(cursor.part).unwrap_or(usize::MAX);
@@ -65,6 +71,7 @@ impl SnapshotSource for Source {
                 next => Offset::new(next - 1),
             };
 
+            partition.hold_from(from);
             let batches = partition.read(from, CHUNK_BYTES - chunk.len())?;
             match batches.last() {
                 Some(last) => {
@@ -80,6 +87,19 @@ impl SnapshotSource for Source {
 }
 
 impl SourcePartition {
+    /// Lets an archived partition release the segments that the transfer no longer needs, because a
+    /// transfer can take longer than the disk lasts. A view is sent only once.
+    fn hold_from(&self, next: Offset) {
+        if self.row.archive_end == Offset::ZERO {
+            return;
+        }
+
+        let start = if next < self.row.high_watermark { next } else { Offset::new(u64::MAX) };
+        if let Some(hold) = self.hold.lock().as_ref() {
+            hold.advance(start);
+        }
+    }
+
     /// Reads whole batches from `from` up to the end of the view. Returns no batches if `from` is
     /// at the end of the view.
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, StateMachineError> {

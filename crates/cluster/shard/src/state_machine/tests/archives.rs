@@ -93,6 +93,36 @@ fn only_archived_segments_are_released_and_only_after_a_checkpoint_without_a_hol
 }
 
 #[test]
+fn a_snapshot_in_flight_holds_only_the_segments_that_it_has_yet_to_send() {
+    let mut leader = filled();
+    for _ in 0..20 {
+        extend(&mut leader, 20);
+    }
+    archive(&mut leader, 12);
+
+    let mut follower = Replica::new();
+    let source = leader.machine().snapshot().unwrap();
+    let mut receiver = follower.machine().receiver(source.manifest()).unwrap();
+    let (have, mut cursor) = (receiver.have(), SnapshotCursor::default());
+    receiver.write(source.chunk(&have, &mut cursor).unwrap().unwrap()).unwrap();
+
+    archive(&mut leader, 420);
+    let handle = handle(&mut leader);
+    for to in [10, 400] {
+        handle.release(Offset::new(to));
+        leader.checkpoint();
+        assert_eq!(handle.first_offset(), Offset::new(10), "{to}");
+    }
+
+    while let Some(chunk) = source.chunk(&have, &mut cursor).unwrap() {
+        receiver.write(chunk).unwrap();
+    }
+    receiver.finish().unwrap();
+    leader.checkpoint();
+    assert_eq!(handle.first_offset(), Offset::new(400));
+}
+
+#[test]
 fn a_release_during_a_checkpoint_waits_for_the_next_one() {
     let mut replica = filled();
     let job = replica.begin_checkpoint();
