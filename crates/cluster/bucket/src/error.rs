@@ -48,7 +48,9 @@ impl BucketErrorKind {
         match self {
             Self::NotFound => "the object does not exist",
             Self::Truncated => "the object is too short",
-            Self::Misconfigured => "the node's archive.url is wrong",
+            Self::Misconfigured => {
+                "the location in the node's archive.url is not mounted, does not exist or is invalid"
+            }
             Self::Denied => "the bucket denies the node access",
             Self::Full => "the bucket is full",
             Self::TimedOut => "the bucket has not responded in time",

@@ -262,10 +262,17 @@ impl Task {
 
     async fn download(&self) -> Outcome {
         let shared = &self.loader.0;
-        let bucket =
-            shared.bucket.as_ref().ok_or_else(|| unavailable(BucketError::no_location()))?;
+        let logged = |error: ArchiveError| {
+            shared.state.lock().warn(&shared.clock, &error);
+            error
+        };
+
+        let bucket = shared
+            .bucket
+            .as_ref()
+            .ok_or_else(|| logged(unavailable(BucketError::no_location())))?;
         let archive = (shared.archive_id)().ok_or_else(|| {
-            unavailable("this node's metadata does not have the archive's id yet")
+            logged(unavailable("this node's metadata does not have the archive's id yet"))
         })?;
 
         let key = self.miss.key();
@@ -283,7 +290,7 @@ impl Task {
 
         let request = Arc::clone(&self.request);
         let verified = run_blocking(move || request.accept(&response)).await;
-        verified.map_err(|_| stopping())?.map_err(|error| damaged(error.to_string()))
+        verified.map_err(|_| stopping())?.map_err(|error| logged(damaged(error.to_string())))
     }
 
     /// Ends the flight, so that no further reader joins it, and keeps its pieces or its failure.
@@ -305,7 +312,6 @@ impl Task {
                 }
             }
             Err(error) => {
-                state.warn(&self.loader.0.clock, error);
                 state.record_failure(self.miss.unpinned(), error.clone(), now);
             }
         }
