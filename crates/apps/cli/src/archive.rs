@@ -8,7 +8,7 @@ use quipu_backup::Observer;
 use quipu_client::framework::leaders;
 use quipu_client::health::Problem;
 use quipu_client::{Admin, DamagedObject, TopicDescription, TopicPartition, UnknownTopicFolder};
-use quipu_insight::text;
+use quipu_insight::{problems, text};
 use quipu_types::TopicName;
 use serde::Serialize;
 
@@ -17,7 +17,7 @@ use crate::backup::Bar;
 use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::output::counted;
-use crate::{connect, output, problems};
+use crate::{connect, output};
 
 /// A node holds only a few objects in memory, and its uploads share them with these requests.
 const PARTITIONS_IN_FLIGHT_MAX: usize = 4;

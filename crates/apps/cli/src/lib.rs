@@ -37,7 +37,6 @@ pub mod outbox;
 pub mod output;
 pub mod partition;
 pub mod policy;
-mod problems;
 pub mod publish;
 pub mod queue;
 pub mod quota;

@@ -8,12 +8,12 @@ mod revise;
 
 use anyhow::ensure;
 use quipu_client::Admin;
-use quipu_client::health::Problem;
 use quipu_client::queue::{NewQueue, Queue, Queues};
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::flows::queue_warning;
+use quipu_insight::problems;
 use quipu_insight::queues::revise::Reviser;
-use quipu_insight::queues::{self, Figures, State, Status};
+use quipu_insight::queues::{self, Figures, Status};
 use quipu_insight::text::duration;
 use quipu_types::named;
 
@@ -21,7 +21,7 @@ use crate::args::{Format, Global, QueueConsent, QueueName, QueueVerb};
 use crate::confirm::{confirm, warn_of, warn_of_effect};
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::output::optional;
-use crate::{connect, output, problems, start_point, transaction};
+use crate::{connect, output, start_point, transaction};
 
 const DRY_RUN: &str = "nothing was changed (--dry-run)";
 
@@ -51,7 +51,8 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 show_settings(global, queues.alter(&topic, &queue.name, settings).await?, dry_run)
             }
             QueueVerb::List { topic } => {
-                let statuses = queues::list(&queues, topic.as_deref()).await?;
+                let mut statuses = queues::list(&queues, topic.as_deref()).await?;
+                check_reads(&client.admin(), &mut statuses).await;
                 output::list(global, &statuses, &header(), row)?;
                 let with_backlog = statuses.iter().filter(|it| it.total.backlog > 0);
                 let topics = Vec::from_iter(with_backlog.map(|it| it.topic.as_str()));
@@ -60,7 +61,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             }
             QueueVerb::Describe(queue) => {
                 let mut status = find(&queues, &queue).await?;
-                check_reads(&client.admin(), &mut status).await;
+                check_reads(&client.admin(), std::slice::from_mut(&mut status)).await;
                 describe(global, &status)?;
                 transaction::note_delays(&client.admin(), &[&status.topic], &[]).await;
                 Ok(())
@@ -214,22 +215,9 @@ fn cells(figures: &Figures) -> impl Iterator<Item = String> {
     figures.counts().map(|count| count.to_string()).into_iter().chain([wait, age])
 }
 
-/// Marks a queue as stuck, and says why, if its records wait while its topic cannot be read.
-async fn check_reads(admin: &Admin, queue: &mut Status) {
-    let is_waiting =
-        queue.state == State::Behind || queue.total.retrying > 0 || queue.total.backlog > 0;
-    if !is_waiting {
-        return;
-    }
-
-    let name = queue.topic.as_str();
-    let is_failed_read = |problem: &Problem| matches!(problem, Problem::QueueReadFailed { topic, .. } if topic.as_str() == name);
-    let failures = problems::reported(admin, is_failed_read).await;
-    for failure in &failures {
+async fn check_reads(admin: &Admin, statuses: &mut [Status]) {
+    for failure in problems::check_reads(admin, statuses).await {
         output::note(&format!("warning: {failure}"));
-    }
-    if !failures.is_empty() && queue.state != State::Unknown {
-        queue.state = queue.state.min(State::Stuck);
     }
 }
 

@@ -15,6 +15,7 @@ pub mod groups;
 pub mod history;
 pub mod json;
 pub mod loss;
+pub mod problems;
 pub mod queues;
 pub mod racks;
 pub mod replay;

@@ -7,6 +7,7 @@ use quipu_client::ErrorCode;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::doctor::queues::findings;
 use quipu_insight::history::Troubles;
+use quipu_insight::problems;
 use quipu_insight::queues::{self, Figures, State, Status};
 use quipu_insight::summary::Summary;
 
@@ -45,6 +46,7 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
 
     let is_wanted = parts::name_predicate(viewer);
     statuses.retain(|it| is_wanted(&it.queue));
+    let failed_reads = Box::pin(check_reads(viewer, &mut statuses)).await;
     statuses.sort_by_cached_key(|it| {
         (it.state.urgency(), Kind::of_queue(&it.topic, &it.queue) == Kind::FlowQueue)
     });
@@ -86,10 +88,24 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
             span.muted { (shown::counted(count, "queue")) ", most urgent first" }
         }
         @if count > 0 {
+            (failed_reads)
             (parts::table("Queues", &columns, rows))
             (pager)
         }
     })
+}
+
+/// See [`problems::check_reads`].
+async fn check_reads(viewer: &Viewer, statuses: &mut [Status]) -> Markup {
+    if !viewer.session.may("inspect").await {
+        return html! {};
+    }
+    let failures = problems::check_reads(&viewer.client().admin(), statuses).await;
+    html! {
+        @for failure in &failures {
+            (Tone::Warning.notice(parts::sentence(failure)))
+        }
+    }
 }
 
 /// The queue that the path and the parameter `topic` name.
@@ -118,7 +134,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(url));
     }
 
-    let queue = requested_queue(viewer).await?;
+    let mut queue = requested_queue(viewer).await?;
+    let failed_reads = Box::pin(check_reads(viewer, std::slice::from_mut(&mut queue))).await;
     let Status { queue: name, topic, total, .. } = &queue;
     let records = Url::of_queue(topic, name, "records");
     let may_list = viewer.session.may(&format!("subscribe:{topic}")).await;
@@ -157,6 +174,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         @if total.is_counting {
             (Tone::Note.notice(parts::sentence(queues::STILL_COUNTING)))
         }
+        (failed_reads)
         @for finding in findings(&queue) {
             (Tone::Warning.notice(html! {
                 strong { "The queue " (finding.what) }
