@@ -51,7 +51,6 @@ async fn copy(
     let client = connect::in_rack(global, args.range.rack.as_deref()).await?;
     connect::use_cluster_time(&client);
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
-    extent.retries_archive = true;
     let hidden = note_hidden_records(&client, &args.range.topic, &args.range.partitions).await;
     // With `--resume`, ignore `--from`. A relative time such as `@-1h` has advanced since the first
     // run, and could skip records after the resume token.

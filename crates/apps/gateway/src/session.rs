@@ -187,7 +187,7 @@ impl Sessions {
             .request_timeout(CLUSTER_TIMEOUT)
             .write_timeout(CALL_TIMEOUT)
             // A retry would hold a job that a read of recent events needs.
-            .retries_archive_calls(false)
+            .retries_archive(false)
             .metadata_refresh(METADATA_REFRESH_INTERVAL);
         Self {
             builder,

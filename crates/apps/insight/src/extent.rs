@@ -81,9 +81,6 @@ pub struct Extent {
     pub ranges: BTreeMap<u32, Range<u64>>,
     gaps: BTreeMap<u32, OffsetGaps>,
     pub copies: Copies,
-    /// Whether a read retries while the archive is unavailable. It does not by default, because the
-    /// HTTP port runs few reads at a time, and those of local records would have to wait.
-    pub retries_archive: bool,
     /// The first undecodable batch that [`Self::take`] or a forward search has met in each partition.
     pub undecodable: BTreeMap<u32, Arc<Corrupt>>,
 }
@@ -126,7 +123,6 @@ impl Extent {
             ranges,
             gaps,
             copies: Copies::None,
-            retries_archive: false,
             undecodable: BTreeMap::new(),
         })
     }
@@ -321,7 +317,6 @@ impl Extent {
             .partitions([partition])
             .copies(self.copies.clone())
             .give_up_after(LEADER_TIMEOUT)
-            .retries_archive(self.retries_archive)
             .from(Start::Offset(range.start))
             .until(End::Offset(range.end))
             .buffer_bytes(1)

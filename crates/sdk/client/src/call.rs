@@ -257,12 +257,12 @@ impl Shared {
         }
     }
 
-    /// Whether an error ends a call, although the node allows a retry.
+    /// Whether an error ends a call or a read, although the node allows a retry.
     pub(crate) fn is_final(&self, error: &Error) -> bool {
         // A retry would repeat the stale epoch.
         let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
         let is_archive_outage = error.code() == Some(ErrorCode::ArchiveUnavailable);
-        is_stale || (is_archive_outage && !self.settings.retries_archive_calls)
+        is_stale || (is_archive_outage && !self.settings.retries_archive)
     }
 
     /// Makes one attempt.

@@ -87,7 +87,7 @@ impl Client {
             settings: Settings {
                 request_timeout: Duration::from_secs(30),
                 write_timeout: None,
-                retries_archive_calls: true,
+                retries_archive: true,
                 connect_timeout: Duration::from_secs(5),
                 metadata_refresh: Duration::from_secs(30),
             },
@@ -302,11 +302,10 @@ impl ClientBuilder {
         Self { settings: Settings { write_timeout: Some(timeout), ..self.settings }, ..self }
     }
 
-    /// Whether a call is retried after `ARCHIVE_UNAVAILABLE`, which is the default. Readers have
-    /// their own option.
+    /// Whether calls and readers retry after `ARCHIVE_UNAVAILABLE`, which is the default.
     #[doc(hidden)]
-    pub fn retries_archive_calls(self, retries_archive_calls: bool) -> Self {
-        Self { settings: Settings { retries_archive_calls, ..self.settings }, ..self }
+    pub fn retries_archive(self, retries_archive: bool) -> Self {
+        Self { settings: Settings { retries_archive, ..self.settings }, ..self }
     }
 
     /// Interval of the periodic refresh of partition leaders. Default: 30 s.

@@ -110,7 +110,6 @@ pub(crate) struct Config {
     pub(crate) below_start: OutOfRange,
     pub(crate) above_end: OutOfRange,
     pub(crate) give_up_after: Duration,
-    pub(crate) retries_archive: bool,
     pub(crate) node: Option<NodeId>,
 }
 
@@ -131,7 +130,6 @@ impl ReaderBuilder {
                 below_start: OutOfRange::Fail,
                 above_end: OutOfRange::Fail,
                 give_up_after: Duration::from_secs(120),
-                retries_archive: true,
                 node: None,
             },
         }
@@ -192,11 +190,6 @@ impl ReaderBuilder {
     /// to 2 minutes.
     pub fn give_up_after(self, timeout: Duration) -> Self {
         Self { config: Config { give_up_after: timeout, ..self.config }, ..self }
-    }
-
-    /// Whether `ARCHIVE_UNAVAILABLE` is retried, which is the default. Otherwise it ends the reader.
-    pub fn retries_archive(self, retries_archive: bool) -> Self {
-        Self { config: Config { retries_archive, ..self.config }, ..self }
     }
 
     /// Reads from one node instead of the leaders, and fails if that node does not serve a

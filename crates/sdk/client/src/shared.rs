@@ -50,7 +50,7 @@ pub(crate) struct QueueLookup {
 pub(crate) struct Settings {
     pub(crate) request_timeout: Duration,
     pub(crate) write_timeout: Option<Duration>,
-    pub(crate) retries_archive_calls: bool,
+    pub(crate) retries_archive: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) metadata_refresh: Duration,
 }

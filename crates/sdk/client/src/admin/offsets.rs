@@ -97,7 +97,6 @@ pub(crate) async fn list(
                     offsets.insert(index, offset);
                 }
                 Err(LookupError::Permanent(error)) => return Err(error),
-                Err(LookupError::Transient(error)) if client.is_final(&error) => return Err(error),
                 Err(LookupError::Transient(error)) => {
                     last_error = Some(error);
                     unresolved.push(index);
@@ -206,6 +205,7 @@ fn handle_result(
     match error.retry() {
         Retry::Never => return Err(LookupError::Permanent(error)),
         Retry::At(node) => client.view.set_leader(&topic.name, partition, node),
+        Retry::After(_) if client.is_final(&error) => return Err(LookupError::Permanent(error)),
         Retry::After(_) => client.want_refresh(),
     }
     Err(LookupError::Transient(error))

@@ -51,7 +51,6 @@ impl ConsumerBuilder {
             below_start: OutOfRange::Earliest,
             above_end: OutOfRange::Fail,
             give_up_after: Duration::MAX,
-            retries_archive: true,
             node: None,
         };
         let config = Config {

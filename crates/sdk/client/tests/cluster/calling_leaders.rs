@@ -55,7 +55,7 @@ async fn an_outage_of_the_archive_ends_a_call_only_if_its_retries_are_off() {
     for retries in [true, false] {
         let cluster = Cluster::start(1, 1).await;
         let builder = Client::builder(&cluster.address(1)).service("test");
-        let client = builder.retries_archive_calls(retries).connect().await.unwrap();
+        let client = builder.retries_archive(retries).connect().await.unwrap();
         client.publish(NewRecord::new("fees", "0")).await.unwrap();
         let ticket = Ticket::new(&NewRecord::new("fees", "0"), client.now());
 

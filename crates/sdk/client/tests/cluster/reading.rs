@@ -339,12 +339,12 @@ async fn a_replay_keeps_its_position_and_requests_the_checksum_until_a_load_succ
 #[tokio::test]
 async fn a_reader_without_archive_retries_ends_at_the_first_failed_load() {
     let cluster = Cluster::start(1, 1).await;
-    let client = cluster.client().await;
+    let builder = Client::builder(&cluster.address(1)).service("test");
+    let client = builder.retries_archive(false).connect().await.unwrap();
     fill(&client, 0, 1, 1).await;
     cluster.lock().fetch_results.extend(failing_load());
 
-    let builder = client.replay("fees").retries_archive(false);
-    let error = builder.open().await.unwrap().next().await.unwrap().unwrap_err();
+    let error = client.replay("fees").open().await.unwrap().next().await.unwrap().unwrap_err();
 
     assert_eq!(error.code(), Some(ErrorCode::ArchiveUnavailable));
 }

@@ -196,7 +196,6 @@ impl Fetcher {
         }
 
         let is_archive_outage = error.code() == Some(ErrorCode::ArchiveUnavailable);
-        let retries_archive = self.config.retries_archive;
         let now = self.started_at.elapsed();
         let client = self.client.clone();
         let view = &client.view;
@@ -227,7 +226,7 @@ impl Fetcher {
                 view.set_leader(&partition.topic, requested.id.index.get(), leader);
                 partition.record_redirect(now, leader, error);
             }
-            Retry::After(_) if is_archive_outage && !retries_archive => {
+            Retry::After(_) if client.is_final(&error) => {
                 return self.stop_partition(requested.id, error, output);
             }
             // The leader is right, so the metadata needs no refresh.
