@@ -350,12 +350,19 @@ impl Extent {
 /// The number of offsets in these partitions that cannot be read until an open transaction ends.
 /// An empty list means all partitions. It needs no permission on the transaction.
 pub async fn hidden_offsets(client: &Client, topic: &str, partitions: &[u32]) -> Result<u64> {
+    let admin = client.admin();
+    let list = |at| Box::pin(admin.list_offsets(topic, partitions, at));
+
     // Read the high watermarks before the readable ends. In the other order, a record that is
     // appended in between would count as hidden.
-    let watermarks = Box::pin(high_watermarks(&client.admin(), topic)).await?;
-    let reader = client.reader(topic).partitions(partitions.to_vec()).from(Start::Latest);
-    let ends = Box::pin(reader.find_starts()).await?;
-    Ok(ends.iter().filter_map(|(index, end)| watermarks.get(index)?.checked_sub(*end)).sum())
+    let watermarks = list(OffsetAt::HighWatermark).await?;
+    let ends = list(OffsetAt::Latest).await?;
+
+    let counts = ends.into_iter().filter_map(|(index, end)| {
+        let watermark = watermarks.get(&index)?.as_ref()?;
+        watermark.offset.checked_sub(end?.offset)
+    });
+    Ok(counts.sum())
 }
 
 /// The memory of a record, in bytes.

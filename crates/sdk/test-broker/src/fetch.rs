@@ -129,7 +129,7 @@ fn look_up(topics: &Topics, query: &v1::OffsetQuery) -> Result<v1::OffsetAnswer>
     let mut result = v1::OffsetAnswer::default();
     match at {
         At::Earliest(_) => result.offset = Some(partition.log_start()),
-        At::Latest(_) => result.offset = Some(partition.high_watermark()),
+        At::Latest(_) | At::HighWatermark(_) => result.offset = Some(partition.high_watermark()),
         At::TimestampMs(ms) => {
             if let Some((offset, timestamp)) =
                 partition.find(partition.log_start(), TimestampMs::new(*ms))

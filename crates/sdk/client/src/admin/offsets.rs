@@ -25,6 +25,8 @@ pub enum OffsetAt {
     /// The next offset to be written, or the first offset of the oldest open transaction. It is
     /// confirmed by a quorum.
     Latest,
+    /// The next offset to be written, even while a transaction is open. It is confirmed by a quorum.
+    HighWatermark,
     /// The offset of the first record at or after this time.
     Timestamp(TimestampMs),
 }
@@ -72,7 +74,7 @@ pub(crate) async fn list(
             tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
         }
         if Instant::now() >= deadline {
-            let action = format!("find offsets of topic {:?}", topic.name);
+            let action = format!("find offsets of {}/{}", topic.name, unresolved[0]);
             let waited = started_at.elapsed();
             let effect = Effect::None;
             return Err(Error::timeout(TimeoutError {
@@ -172,6 +174,7 @@ async fn send_request(
         at: Some(match at {
             OffsetAt::Earliest => v1::offset_query::At::Earliest(v1::Earliest {}),
             OffsetAt::Latest => v1::offset_query::At::Latest(v1::Latest {}),
+            OffsetAt::HighWatermark => v1::offset_query::At::HighWatermark(v1::Latest {}),
             OffsetAt::Timestamp(at) => v1::offset_query::At::TimestampMs(at.get()),
         }),
     });

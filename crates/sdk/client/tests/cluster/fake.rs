@@ -681,7 +681,9 @@ impl v1::log_server::Log for Node {
             let log = &topic.logs[index];
             answer.offset = match query.at.expect("the query specifies a position") {
                 v1::offset_query::At::Earliest(_) => Some(log.start),
-                v1::offset_query::At::Latest(_) => Some(log.end),
+                v1::offset_query::At::Latest(_) | v1::offset_query::At::HighWatermark(_) => {
+                    Some(log.end)
+                }
                 v1::offset_query::At::TimestampMs(at) => {
                     log.batches.iter().find_map(|(_, bytes)| {
                         let batch = ValidatedBatch::parse(bytes.clone()).unwrap();

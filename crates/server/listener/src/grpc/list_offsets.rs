@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quipu_broker::fetch::Isolation;
 use quipu_broker::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery, OffsetSpec};
 use quipu_proto::v1;
+use quipu_proto::v1::offset_query::At;
 use quipu_types::{Offset, TimestampMs};
 
 use super::call::{Call, Handled};
@@ -28,21 +29,21 @@ pub(super) fn parse_queries(queries: &[v1::OffsetQuery]) -> Result<Vec<OffsetQue
     for (index, query) in queries.iter().enumerate() {
         let topic = validate::topic_id(&query.topic_id, || format!("queries[{index}].topic_id"))?;
         let spec = match query.at {
-            Some(v1::offset_query::At::Earliest(v1::Earliest {})) => OffsetSpec::Earliest,
-            Some(v1::offset_query::At::Latest(v1::Latest {})) => OffsetSpec::Latest,
-            Some(v1::offset_query::At::TimestampMs(ms)) => OffsetSpec::At(TimestampMs::new(ms)),
+            Some(At::Earliest(v1::Earliest {})) => OffsetSpec::Earliest,
+            Some(At::Latest(_) | At::HighWatermark(_)) => OffsetSpec::Latest,
+            Some(At::TimestampMs(ms)) => OffsetSpec::At(TimestampMs::new(ms)),
             None => {
-                let reason = "set one of earliest, latest, timestamp_ms";
+                let reason = "set one of earliest, latest, timestamp_ms, high_watermark";
                 return Err(Refusal::malformed(format!("queries[{index}].at"), reason));
             }
         };
+        let isolation = match query.at {
+            Some(At::HighWatermark(_)) => Isolation::Uncommitted,
+            _ => Isolation::Committed,
+        };
+
         let partition = validate::partition(query.partition);
-        parsed_queries.push(OffsetQuery {
-            topic,
-            partition,
-            at: spec,
-            isolation: Isolation::Committed,
-        });
+        parsed_queries.push(OffsetQuery { topic, partition, at: spec, isolation });
     }
     Ok(parsed_queries)
 }
@@ -71,11 +72,14 @@ mod tests {
 
     #[test]
     fn a_query_without_a_position_is_refused_with_its_path() {
-        let at = Some(v1::offset_query::At::Latest(v1::Latest {}));
+        let at = Some(At::Latest(v1::Latest {}));
         let query = |at| v1::OffsetQuery { topic_id: Bytes::from(vec![7; 16]), partition: 0, at };
         assert!(parse_queries(&[query(at)]).is_ok());
         let refused =
             parse_queries(&[query(at), query(None)]).expect_err("the query specifies no position");
-        assert_eq!(refused.to_string(), "queries[1].at: set one of earliest, latest, timestamp_ms");
+        assert_eq!(
+            refused.to_string(),
+            "queries[1].at: set one of earliest, latest, timestamp_ms, high_watermark"
+        );
     }
 }
