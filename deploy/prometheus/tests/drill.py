@@ -41,10 +41,12 @@ def alert(name, severity, seconds, **labels):
     return Alert({"alertname": name, "severity": severity, **labels}, seconds)
 
 
-def check(lab, report):
+def check(lab, report, word):
+    """Injects the faults whose names contain the word."""
     lab.use_default_intervals()
     # On a busy machine, the service falls behind during the earlier checks.
     wait_for("the service to catch up", CLEAR_SECONDS, lambda: lab.query(CAUGHT_UP))
+    wait_for("an archived object", CLEAR_SECONDS, lambda: lab.query("quipu_archive_bytes > 0"))
     receiver = Receiver(lab)
     alertmanager(lab, receiver.url)
     wait_for("the Alertmanager to be known", 60, lambda: lab.api("alertmanagers")["activeAlertmanagers"])
@@ -52,9 +54,12 @@ def check(lab, report):
     def run_in_order(faults):
         return [(fault, run(fault, receiver, report)) for fault in faults]
 
-    everything = sequences(lab)
-    with ThreadPoolExecutor(len(everything)) as threads:
-        for results in threads.map(run_in_order, everything):
+    chosen = [[it for it in faults if word in it.name] for faults in sequences(lab)]
+    if not any(chosen):
+        raise RuntimeError(f"no fault has `{word}` in its name")
+
+    with ThreadPoolExecutor(len(chosen)) as threads:
+        for results in threads.map(run_in_order, chosen):
             for fault, problems in results:
                 report.check(f"{fault.name}: its alerts reach their receivers, and clear", problems)
     report.check("every component is at work again", live.settled(healthy.idle, lab))

@@ -5,6 +5,7 @@ cluster of three nodes under load.
     deploy/prometheus/tests/run.py                     everything, in about five minutes
     deploy/prometheus/tests/run.py --offline           what needs no cluster
     deploy/prometheus/tests/run.py --drill             and break things: alerts fire, and clear
+    deploy/prometheus/tests/run.py --faults archive    only the drill's faults with this word in their names
     deploy/prometheus/tests/run.py --healthy 60        only an hour without failures: no alert fires
 
 Installs what it needs: pinned Python packages in ~/.cache/quipu, and as root Debian's prometheus,
@@ -50,6 +51,7 @@ def arguments():
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--offline", action="store_true", help="only what needs no cluster")
     mode.add_argument("--drill", action="store_true", help="break things and wait for alerts: 10 minutes more")
+    mode.add_argument("--faults", default="", metavar="WORD", help="only the drill's faults whose names contain it")
     mode.add_argument("--healthy", type=int, metavar="MINUTES", help="only check that no alert fires for this long")
     given = parser.parse_args()
     if given.healthy is not None and given.healthy < 1:
@@ -67,12 +69,12 @@ def check_cluster(given, report):
     with Lab(is_healthy=bool(given.healthy)) as lab:
         if given.healthy:
             healthy.check(lab, report, given.healthy)
-        else:
+        elif not given.faults:
             live.check(lab, report)
-        if given.drill:
+        if given.drill or given.faults:
             with report.attempt("the drill"):
                 install.require("prometheus-alertmanager", "--version")
-                drill.check(lab, report)
+                drill.check(lab, report, given.faults)
         if report.failed:
             lab.print_logs()
 
@@ -86,7 +88,7 @@ def main():
         import offline
         import vanishing
 
-        if not given.healthy:
+        if not (given.healthy or given.faults):
             offline.check(report)
             vanishing.check(report)
         if not given.offline:
