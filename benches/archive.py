@@ -4,7 +4,10 @@
     cargo xtask setup --release && cargo build --release
     python3 benches/archive.py [--baseline OLDER_QUIPU] [produce] [read] [replace] [publish]
 
-`publish` compares a topic without the archive on two builds. TMPDIR needs 20 GiB.
+`publish` compares a topic without the archive on two builds.
+
+TMPDIR needs 22 GiB free, and a fifth of its disk in addition. With less, the nodes seal and release segments
+early, which distorts the figures.
 
 SeaweedFS and the readers take processor time from the nodes. To show how much, `produce` also archives
 to a directory, and `read` also reads a topic that is not archived.

@@ -86,11 +86,11 @@ class Site(ArchivedCluster):
         until(f"node {node} to lead", lambda: set(self.leaders(TOPIC)) == {node})
 
     def wait_swept(self, topic: str) -> None:
-        topic_id, partitions = self.topic_id(topic), self.partitions(topic)
+        topic_id = self.topic_id(topic)
 
         def is_swept() -> bool:
             names = self.objects(topic_id)
-            return all(is_covered_once(it, names) for it in partitions)
+            return all(is_covered_once(it, names) for it in self.partitions(topic))
 
         until(f"the sweep of {topic}", is_swept)
 

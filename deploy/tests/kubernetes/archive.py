@@ -26,7 +26,7 @@ def install(kube: Release) -> None:
     # All pods are on one Kubernetes node, so they can share this claim.
     kube.apply({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "archive"},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
+        "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     })
     kube.reinstall(VALUES)
     kube.settled(3)
@@ -57,7 +57,8 @@ def scenario_archive_lost_volume(kube: Release) -> None:
     kube.quipu("pub", "deeds", input="\n".join(events) + "\n")
 
     def has_released(ordinal: int) -> bool:
-        return replica(kube, ordinal)["archive"]["local_start"] > 0.9 * len(history)
+        archive = replica(kube, ordinal).get("archive")
+        return archive is not None and archive["local_start"] > 0.9 * len(history)
 
     until("every pod to release the history", lambda: all(map(has_released, (1, 2, 3))))
 
