@@ -114,9 +114,7 @@ pub(super) async fn serve_piece(
         hosted.ok_or("the shard does not host the partition")?;
 
     // A sealed partition is unavailable until its move ends, so that move must not wait.
-    if ownership.is_open() {
-        check_target_disks(&local, partition)?;
-    }
+    let disks = if ownership.is_open() { check_target_disks(&local, partition) } else { Ok(()) };
 
     // Read the section first, so that it fits the progress.
     let archive = handle.archive();
@@ -124,7 +122,12 @@ pub(super) async fn serve_piece(
     let from = from.max(progress.log_start());
 
     // A copy skips what is archived when it starts, and when a release has overtaken it.
-    let skips = from <= handle.local_start() && from < archive.end();
+    // Only a skip or the end of the move frees the copy's disk space, so neither waits for space.
+    let skips = from < archive.end() && (from <= handle.local_start() || disks.is_err());
+    if !skips && from < progress.high_watermark() {
+        disks?;
+    }
+
     let from = if skips { archive.end() } else { from };
     let skipped = skips.then(|| archive.encode().to_vec());
 
