@@ -316,7 +316,7 @@ impl SegmentLog {
     /// last flush began.
     ///
     /// Call this only after a checkpoint with this log start is durable, because an older
-    /// checkpoint needs the files. While the files are held ([`SegmentReader::hold`]), nothing is
+    /// checkpoint needs the files. While a hold needs them ([`Self::is_held_below`]), nothing is
     /// removed; a later call removes them.
     ///
     /// # Errors
