@@ -84,7 +84,7 @@ impl Owned<'_> {
             random: self.archiver.random(),
             batch_bytes: summary.batch_bytes,
             index_bytes: summary.index_bytes,
-            digest: summary.index_sha256,
+            digest: summary.index_digest,
             max_timestamp: summary.max_timestamp,
             retention_time: object.max_batch_timestamp,
             written_at: self.archiver.node.cluster_time(),

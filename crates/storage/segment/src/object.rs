@@ -1,7 +1,7 @@
 //! An object of the archive: stored batches, followed by an index of their *blocks*. A block is the
 //! unit that is loaded and verified. Bytes: `docs/formats/archive-object.md`.
 //!
-//! The cluster keeps the SHA-256 of the index, and the index has that of each block. Write access
+//! The cluster keeps the hash of the index, and the index has that of each block. Write access
 //! to the bucket is therefore not enough to forge a record.
 
 mod block;
@@ -13,7 +13,6 @@ mod tests;
 use bytes::Bytes;
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::{Offset, TimestampMs};
-use sha2::{Digest as _, Sha256};
 
 use crate::window::{to_u64, to_usize};
 pub use block::{Block, BlockRead};
@@ -23,7 +22,7 @@ pub use index::{BlockEntry, ObjectIndex};
 /// A block ends with the batch that brings it to this size. A request for less is hardly faster.
 pub const BLOCK_BYTES: usize = 128 << 10;
 
-/// A SHA-256.
+/// A BLAKE3 hash.
 pub type Digest = [u8; 32];
 
 /// What a reader must know about an object in order to verify it.
@@ -35,7 +34,7 @@ pub struct ObjectSummary {
     pub end: Offset,
     pub batch_bytes: u32,
     pub index_bytes: u32,
-    pub index_sha256: Digest,
+    pub index_digest: Digest,
     /// The largest timestamp of its records or, if it has none, of its batches.
     pub max_timestamp: TimestampMs,
 }
@@ -45,11 +44,11 @@ pub struct ObjectSummary {
 pub enum InvalidObject {
     #[error("it has {found} bytes, expected {expected}")]
     Size { expected: u64, found: u64 },
-    #[error("its index does not have the SHA-256 that the cluster has recorded")]
+    #[error("its index does not have the hash that the cluster has recorded")]
     IndexDigest,
     #[error("its index has an unknown version, or does not describe its batches")]
     Index,
-    #[error("the block at byte {position} does not have the SHA-256 that the index has recorded")]
+    #[error("the block at byte {position} does not have the hash that the index has recorded")]
     BlockDigest { position: u64 },
     #[error(transparent)]
     Batch(#[from] InvalidBatch),
@@ -59,10 +58,10 @@ pub enum InvalidObject {
     TooLarge { limit: usize },
 }
 
-/// The SHA-256 of `bytes`.
+/// The hash of `bytes`. SHA-256 would limit reads on processors without instructions for it.
 #[must_use]
 pub fn digest(bytes: &[u8]) -> Digest {
-    Sha256::digest(bytes).into()
+    blake3::hash(bytes).into()
 }
 
 /// Verifies a whole object, and returns its batches. They share the memory of `object`.

@@ -60,7 +60,7 @@ pub enum InvalidCatalog {
     #[error("the catalog has {found} bytes, but {expected} were written")]
     Size { found: u64, expected: u64 },
     /// It was changed or swapped.
-    #[error("the catalog's SHA-256 differs from that of the bytes that were written")]
+    #[error("the catalog's hash differs from that of the bytes that were written")]
     Digest,
     /// Its version is unknown, or its fields contradict each other or the reference.
     #[error("the catalog is inconsistent, or a newer release wrote it")]

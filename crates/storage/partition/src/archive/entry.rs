@@ -55,7 +55,7 @@ impl Entry {
     #[must_use]
     pub const fn summary(&self) -> ObjectSummary {
         let Self { start, end, batch_bytes, index_bytes, digest, max_timestamp, .. } = *self;
-        ObjectSummary { start, end, batch_bytes, index_bytes, index_sha256: digest, max_timestamp }
+        ObjectSummary { start, end, batch_bytes, index_bytes, index_digest: digest, max_timestamp }
     }
 
     /// The object as a segment, for retention.

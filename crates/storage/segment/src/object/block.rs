@@ -134,7 +134,7 @@ pub(super) fn verify(
     entry: &BlockEntry,
     mut stored: Bytes,
 ) -> Result<Vec<ValidatedBatch>, InvalidObject> {
-    if digest(&stored) != entry.sha256 {
+    if digest(&stored) != entry.digest {
         return Err(InvalidObject::BlockDigest { position: entry.bytes.start });
     }
 

@@ -99,7 +99,7 @@ impl ObjectBuilder {
             end: self.end?,
             batch_bytes: u32::try_from(self.bytes.len()).expect("push limits the size"),
             index_bytes: u32::try_from(index.len()).expect("an entry is smaller than its block"),
-            index_sha256: digest(&index),
+            index_digest: digest(&index),
             max_timestamp: max_timestamp.unwrap_or(max_batch_timestamp),
         };
 
@@ -122,7 +122,7 @@ impl ObjectBuilder {
             max_timestamp: time_lookup::max_timestamp(&batches, &offsets),
             offsets,
             bytes: to_u64(position)..to_u64(self.bytes.len()),
-            sha256: digest(&self.bytes[position..]),
+            digest: digest(&self.bytes[position..]),
         });
     }
 }

@@ -21,7 +21,7 @@ pub struct BlockEntry {
     /// The largest timestamp of its records. It is exact, whereas a batch header has only an upper
     /// bound, so a time lookup loads no block in vain.
     pub max_timestamp: Option<TimestampMs>,
-    pub(super) sha256: Digest,
+    pub(super) digest: Digest,
 }
 
 /// The verified index of an object. Its blocks cover the object's offsets and batches without a gap.
@@ -42,14 +42,14 @@ impl BlockEntry {
         let offsets = offset..Offset::new(rest.try_get_u64().ok()?);
         let bytes = position..rest.try_get_u64().ok()?;
         let time = rest.try_get_i64().ok()?;
-        let mut sha256 = Digest::default();
-        rest.try_copy_to_slice(&mut sha256).ok()?;
+        let mut digest = Digest::default();
+        rest.try_copy_to_slice(&mut digest).ok()?;
         if offsets.is_empty() || bytes.is_empty() {
             return None;
         }
 
         let max_timestamp = (time != NO_TIMESTAMP).then_some(TimestampMs::new(time));
-        Some(Self { offsets, bytes, max_timestamp, sha256 })
+        Some(Self { offsets, bytes, max_timestamp, digest })
     }
 }
 
@@ -59,7 +59,7 @@ impl ObjectIndex {
     /// # Errors
     /// [`InvalidObject`] unless they are the index that `summary` describes.
     pub fn decode(summary: &ObjectSummary, bytes: &[u8]) -> Result<Self, InvalidObject> {
-        if digest(bytes) != summary.index_sha256 {
+        if digest(bytes) != summary.index_digest {
             return Err(InvalidObject::IndexDigest);
         }
 
@@ -101,7 +101,7 @@ pub(super) fn encode(blocks: &[BlockEntry]) -> Vec<u8> {
         bytes.put_u64(block.offsets.end.get());
         bytes.put_u64(block.bytes.end);
         bytes.put_i64(block.max_timestamp.map_or(NO_TIMESTAMP, TimestampMs::get));
-        bytes.put_slice(&block.sha256);
+        bytes.put_slice(&block.digest);
     }
     bytes
 }

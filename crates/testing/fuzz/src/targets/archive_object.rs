@@ -48,7 +48,7 @@ fn seal(object: &mut [u8], block_count: usize) -> Option<ObjectSummary> {
         end,
         batch_bytes: u32::try_from(batches.len()).ok()?,
         index_bytes: u32::try_from(index.len()).ok()?,
-        index_sha256: digest(index),
+        index_digest: digest(index),
         max_timestamp: TimestampMs::new(0),
     })
 }

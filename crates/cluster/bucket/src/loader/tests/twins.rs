@@ -136,7 +136,7 @@ impl Twins {
             end,
             batch_bytes: object.summary.batch_bytes,
             index_bytes: object.summary.index_bytes,
-            digest: object.summary.index_sha256,
+            digest: object.summary.index_digest,
             max_timestamp: object.summary.max_timestamp,
             retention_time: object.max_batch_timestamp,
             written_at: TimestampMs::new(1_000),
