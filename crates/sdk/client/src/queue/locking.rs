@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_proto::v1;
+use quipu_types::queue::SettleOutcome;
 use quipu_types::record::RecordHeader;
 use quipu_types::{NodeId, TimestampMs};
 use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
 
 use super::calls::Queues;
 use super::settle::Receipt;
@@ -18,6 +20,8 @@ use crate::{Record, Result};
 /// How long locked records wait for the application to take them, before they are deferred. It is
 /// well below the shortest lock time, so that their locks are still valid then.
 const OFFER_TIME: Duration = Duration::from_millis(200);
+/// How long the records of a late response wait for the renewal of their locks.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A record that a queue has locked for this receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,28 +72,22 @@ impl Queues {
         request: v1::ReceiveRequest,
         reply: oneshot::Sender<Result<Offer>>,
     ) {
-        let queue = request.queue.clone().unwrap_or_default();
-        let partition = request.partition;
-        let response = match self.shared.once_on(Class::Fetch, node, request).await {
-            Ok(response) => response,
+        let queue = request.queue.clone().unwrap_or_default().name;
+        let (records, has_more) = match self.request_locks(node, &topic, request).await {
+            Ok(received) => received,
             Err(error) => {
                 // The receiver may have been dropped.
                 let _ = reply.send(Err(error));
                 return;
             }
         };
-        self.shared.note_leader(&topic, partition, node);
 
-        let queue_id = queue.queue_id;
-        let queue: Arc<str> = queue.name.into();
-        let has_more = response.has_more;
-        let records = Arc::new(Mutex::new(decode(&topic, &queue, queue_id, partition, response)));
-
+        let records = Arc::new(Mutex::new(records));
         let (drop_signal, offer_dropped) = oneshot::channel();
         let offer = Offer { records: Arc::clone(&records), has_more, _drop_signal: drop_signal };
         // Whether the offer is taken, dropped or times out, the records that remain are deferred.
         let _ = reply.send(Ok(offer));
-        let _ = tokio::time::timeout(OFFER_TIME, offer_dropped).await;
+        let _ = timeout(OFFER_TIME, offer_dropped).await;
 
         let deferrals: Vec<_> =
             records.lock().drain(..).map(|it| it.receipt.defer(Duration::ZERO)).collect();
@@ -97,6 +95,47 @@ impl Queues {
         if let Some(error) = results.into_iter().find_map(Result::err) {
             tracing::warn!(%topic, %queue, %error, "unused records stay locked until their lock ends");
         }
+    }
+
+    /// Returns the locked records, and whether more records are ready.
+    async fn request_locks(
+        &self,
+        node: NodeId,
+        topic: &Arc<str>,
+        request: v1::ReceiveRequest,
+    ) -> Result<(Vec<Locked>, bool)> {
+        let queue = request.queue.clone().unwrap_or_default();
+        let partition = request.partition;
+        let requested_at = Instant::now();
+        let response = self.shared.once_on(Class::Fetch, node, request).await?;
+        self.shared.note_leader(topic, partition, node);
+
+        let has_more = response.has_more;
+        let lock_time = Duration::from_millis(response.lock_ms.into());
+        let mut records = decode(topic, &queue.name.into(), queue.queue_id, partition, response);
+
+        // The locks of a late response may have ended, or may end before the caller renews them.
+        if requested_at.elapsed() > lock_time / 2 {
+            self.remove_lost(&mut records).await;
+        }
+        Ok((records, has_more))
+    }
+
+    /// Renews the locks, and removes the records that another receiver has got in the meantime.
+    ///
+    /// A record stays if the outcome is unknown. Otherwise, slow commits would use up its deliveries
+    /// before any handler has seen it.
+    async fn remove_lost(&self, records: &mut Vec<Locked>) {
+        let renewals = Vec::from_iter(records.iter().map(|it| it.receipt.renew()));
+        let renewing = Box::pin(self.settle(&renewals));
+        let mut outcomes = timeout(RENEWAL_TIMEOUT, renewing).await.unwrap_or_default().into_iter();
+
+        records.retain(|_| {
+            !matches!(
+                outcomes.next(),
+                Some(Ok(SettleOutcome::LockLost | SettleOutcome::AlreadySettled))
+            )
+        });
     }
 }
 

@@ -199,7 +199,8 @@ impl Receiver {
 
     /// Locks and returns up to `max` records of one partition, and at most 1,000. Returns none if
     /// none is ready within `wait`. With `Duration::ZERO` it checks each node once, and with
-    /// `Duration::MAX` it waits forever.
+    /// `Duration::MAX` it waits forever. If a response is late, its locks are renewed first, and
+    /// the records that another receiver has got meanwhile are omitted.
     ///
     /// Cancel-safe: the records of a dropped future are returned by the next call or, if that does
     /// not follow promptly, are deferred.

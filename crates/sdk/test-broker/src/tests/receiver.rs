@@ -35,6 +35,12 @@ struct Faulty {
     fault: Arc<Mutex<Option<Fault>>>,
 }
 
+impl Faulty {
+    fn new(transport: Arc<dyn Transport>, method: &'static str, fault: Fault) -> Self {
+        Self { transport, method, fault: Arc::new(Mutex::new(Some(fault))) }
+    }
+}
+
 impl Transport for Faulty {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
         let method = self.method;
@@ -65,8 +71,7 @@ async fn faulty_client(
 ) -> Result<Client> {
     let builder = broker.client_builder();
     let (_, transport) = builder.prepare().await?;
-    let fault = Arc::new(Mutex::new(Some(fault)));
-    Ok(Box::pin(builder.transport(Faulty { transport, method, fault }).connect()).await?)
+    Ok(Box::pin(builder.transport(Faulty::new(transport, method, fault)).connect()).await?)
 }
 
 /// A client of a queue whose partitions have `records` each. The fault affects its first `Receive`.
@@ -113,6 +118,46 @@ async fn the_records_of_an_abandoned_receive_do_not_use_up_a_delivery() -> Resul
 async fn a_slow_receive_is_awaited_while_its_node_is_alive() -> Result<()> {
     let client = client(1, 1, Some(Fault::Late(20 * SECOND))).await?;
     assert_eq!(deliveries(&mut receiver(&client), 1, Duration::ZERO).await?, [1]);
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_outlasts_its_locks_delivers_only_records_that_it_still_holds() -> Result<()>
+{
+    let client = faulty_client(&MemoryBroker::new(), "/Receive", Fault::Late(12 * SECOND)).await?;
+    client.admin().create_topic(NewTopic::new("fees").partitions(1)).await?;
+    client.queues().declare(NewQueue::new("fees", "q").set("lock", "10s")).await?;
+    for _ in 0..3 {
+        client.publish(NewRecord::new("fees", "")).await?;
+    }
+    let (mut first, mut second) = (receiver(&client), receiver(&client));
+    timeout(11 * SECOND, first.receive(3, Duration::MAX)).await.unwrap_err();
+
+    let taken = second.receive(2, SECOND).await?;
+    assert_eq!(client.queues().settle_one(taken[0].receipt.ack()).await?, SettleOutcome::Done);
+
+    let late = first.receive(3, Duration::MAX).await?;
+    assert_eq!(Vec::from_iter(late.iter().map(|it| it.record.offset)), [2]);
+    assert_eq!(second.receive(1, 5 * SECOND).await?, [], "the lock was renewed");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_response_is_delivered_if_its_renewal_is_slow_too() -> Result<()> {
+    let late = Fault::Late(20 * SECOND);
+    let builder = MemoryBroker::new().client_builder();
+    let (_, transport) = builder.prepare().await?;
+    let transport =
+        Faulty::new(Arc::new(Faulty::new(transport, "/Receive", late)), "/Settle", late);
+    let client = Box::pin(builder.transport(transport).connect()).await?;
+
+    client.admin().create_topic(NewTopic::new("fees").partitions(1)).await?;
+    client.queues().declare(NewQueue::new("fees", "q")).await?;
+    client.publish(NewRecord::new("fees", "")).await?;
+
+    let begun = Instant::now();
+    assert_eq!(deliveries(&mut receiver(&client), 1, Duration::ZERO).await?, [1]);
+    assert!(begun.elapsed() < 25 * SECOND, "the renewal was awaited");
     Ok(())
 }
 
