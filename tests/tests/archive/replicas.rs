@@ -86,10 +86,19 @@ async fn a_damaged_segment_is_repaired_by_peers_that_have_released_it() -> Resul
     let unshared = Bucket::new()?;
     let follower = archive_without_a_follower(&mut rig, &unshared).await?;
 
-    let files = segments(&rig.cluster, follower)?;
-    let oldest = files.first().context("the follower has no segment")?;
-    let intact = rot(oldest, 0)?;
-    are_whole(&BTreeMap::from([(oldest.clone(), intact)])).await
+    let archive = rig.wait_for_replica(follower, |archive| archive.end == 8).await?;
+    ensure!(archive.local_start == 7, "{archive:?}");
+
+    // Until the next checkpoint, the record may be only in the journal.
+    let segment = until("the follower's segment", WAIT, async || {
+        let segment = segments(&rig.cluster, follower)?.pop().context("it has no file")?;
+        ensure!(segment.metadata()?.len() > VALUE_BYTES as u64, "it lacks the record");
+        Ok(segment)
+    })
+    .await?;
+
+    let intact = rot(&segment, 0)?;
+    are_whole(&BTreeMap::from([(segment, intact)])).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
