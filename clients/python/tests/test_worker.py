@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 from node import WAIT
 
+from quipu import QuipuError
 from quipu._workers.job import DONE, Job, Lock, Source
 from quipu._workers.locks import Locks
 from quipu._workers.worker import TURN_TIMEOUT, Worker
@@ -66,6 +67,26 @@ def test_the_only_source_needs_no_wait_before_each_receive():
     only.receive.side_effect = [[], [], [lock("only")]]
     run_until_started("only", only)
     assert only.wait.call_count == 1
+
+
+def test_a_late_response_starts_only_the_jobs_whose_locks_are_not_known_to_be_lost():
+    async def receive(*_):
+        locks = [Lock(Job("handler", name, {}, WAIT), name, TURN_TIMEOUT) for name in ("lost", "unknown")]
+        return await asyncio.sleep(TURN_TIMEOUT, locks)
+
+    async def renew(it):
+        if it.receipt == "lost":
+            raise QuipuError({"title": "LOCK_LOST", "status": 409, "detail": "another worker has it"})
+        raise QuipuError({"title": "DEADLINE", "status": 504, "detail": "the commit is slow"})
+
+    async def run():
+        runner = OneSlot()
+        late = AsyncMock(Source, ahead_max=0, receive=receive, renew=renew)
+        working = asyncio.create_task(Worker([late], runner, grace=0).run())
+        assert await runner.started.get() == "unknown"
+        assert not working.done()
+
+    asyncio.run(asyncio.wait_for(run(), WAIT))
 
 
 def test_a_redelivery_shows_that_the_running_job_has_lost_its_lock():

@@ -260,6 +260,23 @@ class Locks:
         self.advance()
 
 
+async def renewed(source: Source, locks: list[Lock]) -> list[Lock]:
+    """Renews the locks, and omits those that are known to be lost."""
+
+    async def renew(lock: Lock) -> bool:
+        try:
+            await source.renew(lock)
+        except QuipuError as error:
+            # Slow commits must not use up the deliveries of a job that has never started.
+            if not error.is_transient:
+                log.warning("%s arrived late, and has lost its lock: %s", lock.job.name, error)
+                return False
+        return True
+
+    are_held = await asyncio.gather(*map(renew, locks))
+    return [lock for lock, is_held in zip(locks, are_held, strict=True) if is_held]
+
+
 async def _report(lease: Lease, outcome: Outcome) -> None:
     try:
         await lease.source.settle(lease.lock, outcome)

@@ -7,7 +7,7 @@ from time import monotonic
 
 from .._errors import QuipuError, log
 from .job import Runner, Source
-from .locks import Locks
+from .locks import Locks, renewed
 
 # All times are in seconds.
 GRACE = 20.0
@@ -151,8 +151,12 @@ class Worker:
     async def _receive(self, source: Source, count: int) -> bool:
         started = monotonic()
         locks = await source.receive(count, self._receive_wait)
+        seconds = monotonic() - started
         if locks:
-            self._receive_seconds[source] = monotonic() - started
+            self._receive_seconds[source] = seconds
+            # The locks of a late response may have ended, or may end before their first renewal.
+            if seconds > locks[0].seconds / 2:
+                locks = await renewed(source, locks)
         self._locks.add(source, locks)
         return bool(locks)
 
