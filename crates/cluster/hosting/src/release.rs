@@ -46,7 +46,7 @@ struct Replica {
 
 impl Replica {
     fn is_wholly_held(&self) -> bool {
-        self.handle.held_start().is_some_and(|start| start <= self.handle.local_start())
+        self.handle.is_held_below(self.handle.local_start().plus(1))
     }
 
     fn local_log(&self, now: TimestampMs) -> LocalLog {

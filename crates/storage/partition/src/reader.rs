@@ -285,6 +285,12 @@ impl PartitionHandle {
         self.log.held_start()
     }
 
+    /// Whether a [`Hold`] prevents the deletion of the segments below `end`.
+    #[must_use]
+    pub fn is_held_below(&self, end: Offset) -> bool {
+        self.log.is_held_below(end)
+    }
+
     /// Like [`Self::hold`], for the archived objects from `start` on.
     #[must_use]
     pub fn hold_archive(&self, start: Offset) -> ArchiveHold {

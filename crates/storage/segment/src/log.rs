@@ -428,7 +428,7 @@ impl SegmentLog {
     /// prevents every trim, so it also keeps the files that a reset has discarded.
     #[must_use]
     pub fn is_held_below(&self, end: Offset) -> bool {
-        self.shared.held_start().is_some_and(|start| start == Offset::ZERO || start < end)
+        self.shared.is_held_below(end)
     }
 
     /// Returns a reader, which is cheap to clone.

@@ -80,8 +80,8 @@ pub(crate) struct Shared {
     /// The base offset of an active segment that must be sealed regardless of its size, or
     /// [`NO_SEGMENT`].
     to_seal: AtomicU64,
-    /// The start of each [`Hold`] on the log.
-    holds: Mutex<Vec<Weak<AtomicU64>>>,
+    /// What each [`Hold`] on the log keeps.
+    holds: Mutex<Vec<Weak<Mutex<Kept>>>>,
     /// See [`SegmentReader::damaged_at_open`].
     pub(crate) damaged_at_open: Vec<Offset>,
 }
@@ -90,13 +90,28 @@ pub(crate) struct Shared {
 /// stays readable to its end, even after the log start has passed it.
 #[derive(Debug)]
 pub struct Hold {
-    start: Arc<AtomicU64>,
+    kept: Arc<Mutex<Kept>>,
+}
+
+/// The files that a hold keeps. A greater value keeps fewer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kept {
+    /// Includes the files that a reset has discarded.
+    All,
+    StartingAt(Offset),
+    Nothing,
 }
 
 impl Hold {
     /// Allows a trim up to `start`, because the holder reads nothing below it any more.
     pub fn advance(&self, start: Offset) {
-        self.start.fetch_max(start.get(), Ordering::AcqRel);
+        let mut kept = self.kept.lock();
+        *kept = Kept::StartingAt(start).max(*kept);
+    }
+
+    /// Allows every trim. The hold still exists, so an erasure still waits for the holder's copy.
+    pub fn finish(&self) {
+        *self.kept.lock() = Kept::Nothing;
     }
 }
 
@@ -197,17 +212,27 @@ impl SegmentReader {
     /// Keeps all existing files until the hold is dropped; see [`Hold`].
     #[must_use]
     pub fn hold(&self) -> Hold {
-        let start = Arc::new(AtomicU64::new(0));
+        let kept = Arc::new(Mutex::new(Kept::All));
         let mut holds = self.shared().holds.lock();
         holds.retain(|hold| hold.strong_count() > 0);
-        holds.push(Arc::downgrade(&start));
-        Hold { start }
+        holds.push(Arc::downgrade(&kept));
+        Hold { kept }
     }
 
     /// The lowest offset that any hold needs.
     #[must_use]
     pub fn held_start(&self) -> Option<Offset> {
-        self.shared().held_start()
+        match self.shared().kept()? {
+            Kept::All => Some(Offset::ZERO),
+            Kept::StartingAt(start) => Some(start),
+            Kept::Nothing => None,
+        }
+    }
+
+    /// Whether a hold prevents a trim up to `end`.
+    #[must_use]
+    pub fn is_held_below(&self, end: Offset) -> bool {
+        self.shared().is_held_below(end)
     }
 
     /// Whether any hold exists.
@@ -248,13 +273,16 @@ impl Shared {
 
     /// Whether any hold exists.
     pub(crate) fn is_held(&self) -> bool {
-        self.held_start().is_some()
+        self.kept().is_some()
     }
 
-    pub(crate) fn held_start(&self) -> Option<Offset> {
-        let holds = self.holds.lock();
-        let starts = holds.iter().filter_map(Weak::upgrade);
-        starts.map(|start| Offset::new(start.load(Ordering::Acquire))).min()
+    pub(crate) fn is_held_below(&self, end: Offset) -> bool {
+        self.kept().is_some_and(|kept| kept < Kept::StartingAt(end))
+    }
+
+    /// What all holds keep together, if there are any.
+    fn kept(&self) -> Option<Kept> {
+        self.holds.lock().iter().filter_map(Weak::upgrade).map(|kept| *kept.lock()).min()
     }
 
     /// Replaces the set of segments with the result of `change`.

@@ -94,9 +94,12 @@ impl SourcePartition {
             return;
         }
 
-        let start = if next < self.row.high_watermark { next } else { Offset::new(u64::MAX) };
-        if let Some(hold) = self.hold.lock().as_ref() {
-            hold.advance(start);
+        let hold = self.hold.lock();
+        let Some(hold) = hold.as_ref() else { return };
+        if next < self.row.high_watermark {
+            hold.advance(next);
+        } else {
+            hold.finish();
         }
     }
 
