@@ -52,7 +52,7 @@ impl Caller {
         }
         if usage == Usage::Fetch {
             // Loads from the archive outlive the requests that have started them.
-            self.charge_read([0]);
+            self.charge_unused_downloads(0);
         }
 
         let deadline = Deadline::after(self.clock(), timeout);
@@ -115,9 +115,16 @@ impl Caller {
     pub(super) fn charge_read(&self, bytes: impl IntoIterator<Item = u64>) {
         if self.has_quotas() {
             let bytes: u64 = bytes.into_iter().sum();
-            let surplus = self.broker().node.loader.take_surplus(self.principal().as_str(), bytes);
-            self.meter(Limit::Fetch).charge(bytes + surplus);
+            self.meter(Limit::Fetch).charge(bytes);
+            self.charge_unused_downloads(bytes);
         }
+    }
+
+    /// Charges what was downloaded from the archive for the caller, beyond `delivered_bytes`.
+    fn charge_unused_downloads(&self, delivered_bytes: u64) {
+        let loader = &self.broker().node.loader;
+        let surplus = loader.take_surplus(self.principal().as_str(), delivered_bytes);
+        self.meter(Limit::Fetch).charge(surplus);
     }
 
     fn is_exempt(&self) -> bool {
