@@ -10,23 +10,28 @@ use quipu_types::named;
 use crate::archiver::Archiver;
 
 impl Archiver {
-    /// Only one node reports each warning: the partition's leader, or the controller.
+    /// Only one node reports each warning: the partition's leader, or the controller. Topics
+    /// that the caller may not see are omitted.
     #[must_use]
-    pub fn warnings(&self) -> Vec<NodeWarning> {
+    pub fn warnings(&self, sees_topic: &dyn Fn(&str) -> bool) -> Vec<NodeWarning> {
         let image = self.node.image();
         if image.archive.is_none() {
             return Vec::new();
         }
 
-        let mut warnings = Vec::from_iter(self.large_catalogs(&image));
+        let mut warnings = Vec::from_iter(self.large_catalogs(&image, sees_topic));
         if self.node.metadata.is_controller() {
             warnings.extend(missing_backup(&image));
-            warnings.extend(short_retentions(&image));
+            warnings.extend(short_retentions(&image, sees_topic));
         }
         warnings
     }
 
-    fn large_catalogs(&self, image: &Image) -> Option<NodeWarning> {
+    fn large_catalogs(
+        &self,
+        image: &Image,
+        sees_topic: &dyn Fn(&str) -> bool,
+    ) -> Option<NodeWarning> {
         let mut topics = BTreeSet::new();
         for partition in self.archived_partitions(image) {
             let Ok(led) = self.led(partition) else { continue };
@@ -36,6 +41,7 @@ impl Archiver {
                 topics.insert(led.topic.name.clone());
             }
         }
+        topics.retain(|name| sees_topic(name.as_str()));
         if topics.is_empty() {
             return None;
         }
@@ -64,13 +70,14 @@ fn missing_backup(image: &Image) -> Option<NodeWarning> {
     Some(warning(problem.to_owned(), advice))
 }
 
-fn short_retentions(image: &Image) -> Option<NodeWarning> {
+fn short_retentions(image: &Image, sees_topic: &dyn Fn(&str) -> bool) -> Option<NodeWarning> {
     let mut topics = Vec::new();
     for topic in image.listed_topics() {
         if topic.config.is_archived && expires_before_release(&image.effective(topic)) {
             topics.push(&topic.name);
         }
     }
+    topics.retain(|name| sees_topic(name.as_str()));
     if topics.is_empty() {
         return None;
     }

@@ -287,7 +287,7 @@ impl Restorer {
 
     /// Reports an unfinished restore. Only the controller does, so that it is listed once.
     #[must_use]
-    pub fn warnings(&self) -> Vec<NodeWarning> {
+    pub fn warnings(&self, sees_topic: &dyn Fn(&str) -> bool) -> Vec<NodeWarning> {
         if self.node.metadata.controller() != Some(self.node.id) {
             return Vec::new();
         }
@@ -297,7 +297,10 @@ impl Restorer {
             image.topics.values().filter(|topic| topic.restoring.is_some()).collect();
         let problem = match topics.as_slice() {
             [] => return Vec::new(),
-            [topic] => format!("topic {} is not served until its restore finishes", topic.name),
+            [topic] if sees_topic(topic.name.as_str()) => {
+                format!("topic {} is not served until its restore finishes", topic.name)
+            }
+            [_] => "1 topic is not served until its restore finishes".to_owned(),
             _ => format!("{} topics are not served until their restore finishes", topics.len()),
         };
         let advice =

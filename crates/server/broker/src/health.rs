@@ -4,6 +4,7 @@
 //! decides whether they would keep it if a node stopped.
 
 mod quorum;
+mod redaction;
 mod stopping;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use quipu_types::health::{MissingVoters, Problem, RejectionCause};
 use quipu_types::{NodeId, ShardId};
 
 pub use self::quorum::{Isolation, LostMajority, TargetDown};
+pub(crate) use self::redaction::redact;
 pub(crate) use self::stopping::serve_peers;
 use crate::{Broker, metrics};
 

@@ -75,6 +75,8 @@ pub enum Problem {
     ArchiveDamaged { topic: TopicName, partition: PartitionIndex, url: String },
     /// The folder at `url` has the token of another cluster, or one from before `quipu recover`.
     ArchiveConflict { url: String },
+    /// Replaces a problem of a topic for which the caller lacks `describe`.
+    InHiddenTopic,
     /// This node's clock differs from those of most nodes. `ahead_s` is negative if it is behind.
     ClockDiffers { ahead_s: i64 },
     /// A port has closed a connection whose responses were not read.

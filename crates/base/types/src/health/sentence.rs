@@ -120,6 +120,9 @@ impl Problem {
             Self::DelaysUnavailable { topic, partition, reason } => {
                 format!("this node cannot serve the delays of {topic}/{partition}: {reason}")
             }
+            Self::InHiddenTopic => {
+                "a hidden topic has a problem: the details need the permission describe".to_owned()
+            }
             Self::ClockDiffers { ahead_s } => {
                 let seconds = ahead_s.unsigned_abs();
                 let side = if *ahead_s < 0 { "behind" } else { "ahead of" };

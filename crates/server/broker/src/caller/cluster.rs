@@ -8,12 +8,13 @@ use quipu_access::AccessError;
 use quipu_access::Action::{Describe, Inspect, Operate};
 use quipu_runtime::Deadline;
 use quipu_types::health::NodeWarning;
-use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
+use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId, TopicName};
 
 use super::audit::AdminCall;
 use super::{CLUSTER, Caller, Guarded};
 use crate::AdminError;
 use crate::cluster::ClusterDescription;
+use crate::health::redact;
 use crate::history::Charted;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
@@ -27,6 +28,7 @@ type ChangeResult<T> = Result<T, Guarded<ClusterChangeError>>;
 
 impl Caller {
     /// Describes the cluster without its topics, and the weaknesses of this node's security.
+    /// Problems and warnings name only the topics that the caller may see.
     ///
     /// # Errors
     /// If the permission is missing.
@@ -35,14 +37,23 @@ impl Caller {
     ) -> Result<(ClusterDescription, Vec<NodeWarning>), AccessError> {
         self.require(Inspect, CLUSTER).await?;
 
+        let rights = self.rights()?;
+        // `describe:*` does not match an internal topic, but its name is no secret.
+        let sees_topic = |name: &str| TopicName::is_reserved(name) || rights.allows(Describe, name);
+        let sees_all_topics = rights.allows_prefix(Describe, "");
+
         let mut warnings = (self.gate.state.findings)();
         warnings.extend(self.gate.issuer_warnings());
-        warnings.extend(self.broker().restorer().warnings());
-        warnings.extend(self.broker().inner.archiver.warnings());
+        warnings.extend(self.broker().restorer().warnings(&sees_topic));
+        warnings.extend(self.broker().inner.archiver.warnings(&sees_topic));
         if let Some(warning) = self.broker().erasure().warning() {
             warnings.push(warning);
         }
-        Ok((self.broker().describe_cluster(), warnings))
+
+        let mut cluster = self.broker().describe_cluster();
+        let problems = cluster.problems.into_iter();
+        cluster.problems = problems.map(|it| redact(it, sees_topic, sees_all_topics)).collect();
+        Ok((cluster, warnings))
     }
 
     /// This node's statistics of the topics and groups that the caller may see. The node's byte
