@@ -8,7 +8,7 @@ use quipu_client::health::Problem;
 use quipu_types::NodeId;
 use tokio::time::timeout;
 
-use crate::queues::{State, Status};
+use crate::queues::{Figures, State, Status};
 
 /// An explanation must not delay its command for long.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,12 @@ pub async fn check_reads(admin: &Admin, queues: &mut [Status]) -> Vec<String> {
 fn is_waiting(queue: &Status) -> bool {
     matches!(queue.state, State::Behind | State::Stuck)
         || queue.total.retrying > 0
-        || queue.total.backlog > 0
+        || queue.partitions.iter().any(|partition| awaits_admission(&partition.figures))
+}
+
+/// A backlog behind ready or locked records is normal, and no reason to query every node.
+const fn awaits_admission(partition: &Figures) -> bool {
+    partition.backlog > 0 && partition.ready == 0 && partition.locked == 0
 }
 
 fn mark_stuck(queues: &mut [Status], problems: &[(NodeId, Problem)]) -> Vec<String> {
@@ -85,6 +90,21 @@ mod tests {
     use quipu_types::PartitionIndex;
 
     use super::*;
+    use crate::queues::Partition;
+
+    #[test]
+    fn a_backlog_is_suspect_only_in_a_partition_without_ready_or_locked_records() {
+        for (backlog, ready, locked, expected) in
+            [(0, 0, 0, false), (9, 1, 0, false), (9, 0, 1, false), (9, 0, 0, true)]
+        {
+            let figures = Figures { backlog, ready, locked, ..Figures::default() };
+            let partition =
+                Partition { partition: 0, cursor: 0, floor: 0, figures, oldest: Vec::new() };
+            let queue = Status { total: figures, partitions: vec![partition], ..Status::default() };
+
+            assert_eq!(is_waiting(&queue), expected, "{figures:?}");
+        }
+    }
 
     #[test]
     fn a_failed_read_explains_only_the_waiting_queues_of_its_topic() {
