@@ -166,7 +166,8 @@ fn short_of_disk(views: &Views) -> Vec<Finding> {
             "free or add space on that disk; writes resume automatically"
         } else {
             "free or add disk space, or retain less data (retention-time, retention-bytes); \
-             writes resume automatically"
+             writes resume automatically. If only this node stays full, it may have missed trims \
+             or uploads to the archive: add disk space, or replace the node"
         };
         Some(Finding::new(
             Severity::Error,
@@ -399,6 +400,7 @@ mod tests {
         let found = only(&views);
         assert_eq!((found.kind, found.place.to_string().as_str()), ("disk-short", "node 2"));
         assert!(found.what.contains("7 B") && found.what.contains("100 B are required"));
+        assert!(found.advice.contains("replace the node"));
     }
 
     #[test]
