@@ -33,6 +33,18 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Any operating system error.
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize>;
 
+    /// Like [`Self::read_at`], but returns the bytes in a new buffer. The real disk does not zero
+    /// that buffer first, which saves CPU time in large reads.
+    ///
+    /// # Errors
+    /// As [`Self::read_at`].
+    fn read_vec_at(&self, bytes_max: usize, at: u64) -> io::Result<Vec<u8>> {
+        let mut buf = vec![0; bytes_max];
+        let read_bytes = self.read_at(&mut buf, at)?;
+        buf.truncate(read_bytes);
+        Ok(buf)
+    }
+
     /// Fills `buf`.
     ///
     /// # Errors

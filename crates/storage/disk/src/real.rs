@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use quipu_runtime::run_in_place;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, OFlags};
 
 use crate::file::zeros;
@@ -222,6 +223,21 @@ impl DiskFile for RealFile {
         Ok(read_bytes)
     }
 
+    fn read_vec_at(&self, bytes_max: usize, at: u64) -> io::Result<Vec<u8>> {
+        let mut buf = Vec::<u8>::with_capacity(bytes_max);
+        while buf.len() < bytes_max {
+            let position = at + to_u64(buf.len());
+            match rustix::io::pread(&self.file, spare_capacity(&mut buf), position) {
+                Ok(0) => break,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        // A vector may have more capacity than was requested.
+        buf.truncate(bytes_max);
+        Ok(buf)
+    }
+
     fn write_all_at(&self, buf: &[u8], at: u64) -> io::Result<()> {
         self.file.write_all_at(buf, at)
     }
@@ -333,6 +349,17 @@ mod tests {
         file.read_exact_at(&mut found, 100).expect("read");
         assert_eq!(found, expected);
         assert_eq!(file.len().expect("length"), 100 + to_u64(expected.len()));
+    }
+
+    #[test]
+    fn a_read_into_a_new_buffer_stops_at_its_limit_or_at_the_end_of_the_file() {
+        let dir = scratch();
+        let file = real().open(&dir.path().join("f"), OpenMode::CreateNew).expect("create");
+        file.write_all_at(b"0123456789", 0).expect("write");
+        assert_eq!(file.read_vec_at(3, 2).expect("read"), b"234");
+        assert_eq!(file.read_vec_at(100, 7).expect("read"), b"789");
+        assert_eq!(file.read_vec_at(100, 10).expect("read"), b"");
+        assert_eq!(file.read_vec_at(0, 2).expect("read"), b"");
     }
 
     #[test]

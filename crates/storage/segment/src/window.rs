@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quipu_disk::{DiskFile, is_unreadable};
 
 use crate::error::{Corruption, Defect, FileFailure, ScanError};
@@ -57,17 +57,15 @@ impl<'a> Window<'a> {
         assert!(position + to_u64(length) <= self.end, "a read beyond the end of the log");
 
         let wanted_bytes = length.max(self.read_ahead_bytes).min(to_usize(self.end - position));
-        let mut buffer = BytesMut::zeroed(wanted_bytes);
-        let mut result = self.file.read_at(&mut buffer, position);
+        let mut result = self.file.read_vec_at(wanted_bytes, position);
         if wanted_bytes > length && result.as_ref().is_err_and(is_unreadable) {
             // Retry without read-ahead, so that a bad sector does not make the data before it
             // unreadable.
-            buffer.truncate(length);
-            result = self.file.read_at(&mut buffer, position);
+            result = self.file.read_vec_at(length, position);
         }
 
-        let read_bytes = match result {
-            Ok(read_bytes) => read_bytes,
+        let buffer = match result {
+            Ok(buffer) => buffer,
             Err(error) if is_unreadable(&error) => {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
                 // damage.
@@ -80,18 +78,17 @@ impl<'a> Window<'a> {
             }
             Err(error) => return Err(FileFailure::new("read", self.path, error).into()),
         };
-        if read_bytes < length {
+        if buffer.len() < length {
             let defect = Defect::Mismatch {
                 field: "file length",
                 expected: position + to_u64(length),
-                found: position + to_u64(read_bytes),
+                found: position + to_u64(buffer.len()),
             };
             return Err(Corruption::at_byte(self.path, position, defect).into());
         }
 
-        buffer.truncate(read_bytes);
         self.start = position;
-        self.bytes = buffer.freeze();
+        self.bytes = Bytes::from(buffer);
         self.read_ahead_bytes = self.read_ahead_bytes.min(READ_AHEAD_BYTES);
         Ok(())
     }
