@@ -95,7 +95,10 @@ enum Source {
 /// How the blocks of a new file are initialized.
 #[derive(Clone, Copy)]
 enum Blocks {
+    /// Zeroed in small steps, concurrently with the writer's flushes.
     Zeros,
+    /// Zeroed with a single flush, while the writer waits for the file.
+    ZerosInOneStep,
     /// Allocated but not written.
     Reserved,
     /// Not allocated, for lack of disk space. The file grows as it is written.
@@ -354,6 +357,11 @@ impl Preparer {
     /// whole file, creates an empty file that grows as it is written, although such a file is
     /// slower to write.
     fn make_or_grow(&self, id: JournalFileId, source: Source) -> io::Result<Prepared> {
+        // A waiting writer does not flush, so small steps would only make it wait longer.
+        let source = match source {
+            Source::New(Blocks::Zeros) => Source::New(Blocks::ZerosInOneStep),
+            Source::New(_) | Source::Spare { .. } => source,
+        };
         match self.make(id, source) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(file = %id, "not enough disk space for a whole journal file: it will grow as it is written");
@@ -417,6 +425,9 @@ impl Preparer {
         quipu_failpoint::hit("journal.create.fill.before");
         let filled = match blocks {
             Blocks::Zeros => fill_zeros(&*file, 0, self.file_bytes),
+            Blocks::ZerosInOneStep => {
+                file.fill_zero(0, self.file_bytes).and_then(|()| file.sync_all())
+            }
             Blocks::Reserved => file.reserve(self.file_bytes).and_then(|()| file.sync_all()),
             Blocks::Missing => file.sync_all(),
         };
@@ -508,7 +519,29 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use quipu_disk::{Faults, FaultyDisk};
+
     use super::*;
+
+    const FILE_BYTES: u64 = 2 * STEP_BYTES;
+
+    fn preparer_on(disk: &FaultyDisk) -> Preparer {
+        let dir = PathBuf::from("/journal");
+        disk.create_dir_all(&dir).unwrap();
+        let config = Config { file_bytes: FILE_BYTES, ..Config::default() };
+        Preparer::new(Arc::new(disk.clone()), dir, &config, JournalFileId::FIRST, Vec::new())
+    }
+
+    #[test]
+    fn a_file_that_the_writer_waits_for_is_durable_after_one_flush() {
+        let disk = FaultyDisk::new(1, Faults::default());
+        let preparer = preparer_on(&disk);
+        let prepared = preparer.take(LastFile { flush_bytes: 0, filled_quickly: false }).unwrap();
+        assert_eq!(disk.syncs(), 1);
+
+        let file = disk.power_cut().open(&preparer.path(prepared.id), OpenMode::Read).unwrap();
+        assert_eq!(file.len().unwrap(), FILE_BYTES);
+    }
 
     #[test]
     fn steps_grow_only_while_flushes_are_slow_at_any_size() {
