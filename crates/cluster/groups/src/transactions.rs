@@ -229,7 +229,7 @@ impl Coordinator {
         let end = TransactionCommand::End { by: (sender.producer, sender.epoch), number, result };
         self.propose_for(sender, &id, &shard, end, deadline).await?;
         // The result is final even if the participants do not have it yet.
-        let _ = self.endings.wait_until_ended(&shard, &id, deadline).await;
+        self.endings.wait_until_sent(&shard, &id, deadline).await;
         Ok(())
     }
 

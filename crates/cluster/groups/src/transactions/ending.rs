@@ -31,9 +31,12 @@ pub(crate) struct Endings {
 
 struct ShardEndings {
     tasks: TaskGroup,
-    /// Each channel closes when its task exits.
-    running: BTreeMap<TransactionKey, watch::Receiver<()>>,
+    running: BTreeMap<TransactionKey, Task>,
 }
+
+/// Whether a task has sent the result to every participant, and has queued the command that stores
+/// this. The channel closes when the task exits.
+type Task = watch::Receiver<bool>;
 
 impl Endings {
     pub(crate) fn new(node: &Arc<Node>) -> Self {
@@ -56,26 +59,43 @@ impl Endings {
         }
     }
 
-    /// Waits until the id has no transaction that is ending, but only briefly if a participant is
-    /// unavailable. Half of the caller's time is left for its next step and its response.
+    /// Waits until the id has no transaction that is ending.
     pub(super) async fn wait_until_ended(
         &self,
         shard: &Shard,
         id: &GroupName,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
-        let Some(mut task) = self.ensure_task(shard, id, None) else { return Ok(()) };
-        let clock = &self.node.clock;
-        let deadline = Deadline::after(clock, deadline.remaining(clock) / 2);
-        let exit = wait_while(WAIT_MAX, || self.can_end(shard, id), task.changed());
-        // Whether the task exits or the wait times out, the replicated state decides below.
-        let _ = deadline.timeout(clock, exit).await;
+        self.wait_for_task(shard, id, deadline, |_| false).await;
 
         // The task also exits if this node stops leading.
         if shard.groups().read(|groups| ending(groups, id).is_some()) {
             return Err(Refusal::TransactionEnding { id: id.clone() }.into());
         }
         Ok(())
+    }
+
+    /// Waits until the participants have the id's result. The command that stores this may still be
+    /// in flight, but it precedes the id's next command.
+    pub(super) async fn wait_until_sent(&self, shard: &Shard, id: &GroupName, deadline: Deadline) {
+        self.wait_for_task(shard, id, deadline, |is_sent| *is_sent).await;
+    }
+
+    /// Waits until the id's task exits or `is_far_enough`, but only briefly if a participant is
+    /// unavailable. Half of the caller's time is left for its next step and its response.
+    async fn wait_for_task(
+        &self,
+        shard: &Shard,
+        id: &GroupName,
+        deadline: Deadline,
+        is_far_enough: fn(&bool) -> bool,
+    ) {
+        let Some(mut task) = self.ensure_task(shard, id, None) else { return };
+        let clock = &self.node.clock;
+        let deadline = Deadline::after(clock, deadline.remaining(clock) / 2);
+        let progress = async { task.wait_for(is_far_enough).await.is_ok() };
+        let waiting = wait_while(WAIT_MAX, || self.can_end(shard, id), progress);
+        let _ = deadline.timeout(clock, waiting).await;
     }
 
     /// Whether the id's transaction is ending, and all shards that it needs can commit.
@@ -95,7 +115,7 @@ impl Endings {
         shard: &Shard,
         id: &GroupName,
         label: Option<&'static str>,
-    ) -> Option<watch::Receiver<()>> {
+    ) -> Option<Task> {
         let mut shards = self.shards.lock();
         let ShardEndings { tasks, running } = shards.get_mut(&shard.id())?;
         shard.groups().read(|groups| {
@@ -106,7 +126,7 @@ impl Endings {
                 return Some(task.clone());
             }
 
-            let (alive, task) = watch::channel(());
+            let (is_sent, task) = watch::channel(false);
             running.insert(ending.key, task.clone());
 
             let node = Arc::clone(&self.node);
@@ -115,11 +135,10 @@ impl Endings {
             let id = id.clone();
             let ending = ending.clone();
             tasks.spawn("transaction-end", OnExit::Log, async move {
-                let delivery = send_result(&node, &log, id, &shard, ending, result).await;
+                let delivery = send_result(&node, &log, id, &shard, ending, result, &is_sent).await;
                 if delivery == Delivery::Complete {
                     metrics::count_ended(label.unwrap_or_else(|| result.name()));
                 }
-                drop(alive);
             });
             Some(task)
         })
@@ -127,7 +146,7 @@ impl Endings {
 }
 
 /// A task holds the sender of its channel until it exits.
-fn is_running(task: &watch::Receiver<()>) -> bool {
+fn is_running(task: &Task) -> bool {
     task.has_changed().is_ok()
 }
 
@@ -154,6 +173,7 @@ async fn send_result(
     shard: &Shard,
     Transaction { key, partitions, groups, .. }: Transaction,
     result: TransactionResult,
+    is_sent: &watch::Sender<bool>,
 ) -> Delivery {
     let mut pending = Participant::all(partitions, groups);
     while !pending.is_empty() {
@@ -176,7 +196,9 @@ async fn send_result(
         return Delivery::Interrupted;
     }
     let ended = Command::Transaction { id, command: TransactionCommand::Ended { key } };
-    match shard.change_groups(ended.encode(), node.commit_deadline()).await {
+    let stored = shard.change_groups(ended.encode(), node.commit_deadline());
+    is_sent.send_replace(true);
+    match stored.await {
         Ok(_) => Delivery::Complete,
         Err(_) => Delivery::Interrupted,
     }
