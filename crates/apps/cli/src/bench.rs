@@ -5,6 +5,7 @@
 //! which avoids coordinated omission. Without a rate, the client's buffer is kept full. The
 //! latencies then include the wait in a full queue and are labelled as such.
 
+mod deliveries;
 mod load;
 mod nodes;
 mod reading;

@@ -13,11 +13,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::DRAIN_TIMEOUT;
+use super::deliveries::{self, Sent};
 use super::nodes::{self, Counters};
 use super::reading::{Reading, header_value};
 
-/// Maximum number of deliveries per producer that are sent but not yet counted. This is more than
-/// the client's buffer holds.
+/// Maximum number of deliveries per producer that the counting task has not yet received. It is
+/// large, so that the task does not delay the producer.
 const DELIVERIES_MAX: usize = 200_000;
 /// The shortest wait that is worth a wake-up. Records due within this time are sent together.
 const SHORTEST_WAIT: Duration = Duration::from_micros(50);
@@ -148,12 +149,6 @@ pub(super) async fn run(
     Ok((total, usage))
 }
 
-/// A record that was passed to the client: its intended send time and its delivery.
-struct Sent {
-    intended: Instant,
-    delivery: Delivery,
-}
-
 async fn produce(
     load: Load,
     client: Client,
@@ -217,7 +212,7 @@ async fn produce(
                 lag_us.saturating_record(u64::try_from(delay.as_micros())?);
             }
             sender
-                .send(Sent { intended, delivery })
+                .send(Sent { partition: delivery.partition(), intended, delivery })
                 .await
                 .context("the task that counts deliveries has stopped")?;
             number += 1;
@@ -285,27 +280,27 @@ impl Schedule {
 
 /// Counts the deliveries that complete within the measurement window.
 async fn count_deliveries(
-    mut receiver: mpsc::Receiver<Sent>,
+    receiver: mpsc::Receiver<Sent<Delivery>>,
     duration: Duration,
     window_start: Instant,
     window_end: Instant,
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(duration)?;
-    while let Some(Sent { intended, delivery }) = receiver.recv().await {
-        let result = delivery.await;
+    deliveries::await_all(receiver, |intended, result| {
         let now = Instant::now();
         if now < window_start || now > window_end {
-            continue;
+            return;
         }
         match result {
             Ok(_) => {
                 outcome.acked += 1;
-                let latency_us = now.duration_since(intended).as_micros();
-                outcome.latency_us.saturating_record(u64::try_from(latency_us)?.max(1));
+                let latency_us = u64::try_from((now - intended).as_micros()).unwrap_or(u64::MAX);
+                outcome.latency_us.saturating_record(latency_us.max(1));
             }
             Err(_) => outcome.failed += 1,
         }
-    }
+    })
+    .await;
     Ok(outcome)
 }
 
