@@ -94,6 +94,7 @@ async fn commands_and_kafka_clients_obey_the_rule_and_report_aliases() -> Result
 
     let bench = "bench,--end-to-end,--rate,100,--warmup,0s,--duration,500ms,-p,2,-o,json";
     let figures = run(bench).await?.good()?.json()?;
+    ensure!(figures["due"].as_u64() == Some(50), "{figures}");
     let read = figures["end_to_end_ms"]["read"].as_u64();
     ensure!(read.is_some() && read >= figures["acked"].as_u64(), "{figures}");
     ensure!(figures["end_to_end_ms"]["p99"].as_f64().is_some_and(|ms| ms > 0.0), "{figures}");

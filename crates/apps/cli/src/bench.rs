@@ -8,6 +8,7 @@
 mod deliveries;
 mod load;
 mod nodes;
+mod outcome;
 mod reading;
 
 use std::time::Duration;
@@ -18,8 +19,9 @@ use quipu_types::Acks;
 use crate::args::{BenchArgs, Format, Global};
 use crate::exit::Failure;
 use crate::{connect, output, start_point};
-use load::{Load, Outcome};
+use load::Load;
 use nodes::Counters;
+use outcome::Outcome;
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
@@ -112,7 +114,7 @@ fn report(
     outcome: &Outcome,
     counters: Option<Counters>,
 ) -> anyhow::Result<()> {
-    let seconds = outcome.elapsed.as_secs_f64();
+    let seconds = outcome.window.duration().as_secs_f64();
     let records_per_second = outcome.acked as f64 / seconds;
     let payload_bytes = outcome.acked as f64 * load.record_bytes as f64;
     let quantile_ms = |q: f64| outcome.latency_us.value_at_quantile(q) as f64 / 1000.0;
@@ -127,6 +129,8 @@ fn report(
         "producers": load.producers,
         "offered_per_second": load.rate,
         "seconds": seconds,
+        "due": outcome.due(),
+        "unsent": outcome.unsent(),
         "acked": outcome.acked,
         "failed": outcome.failed,
         "records_per_second": records_per_second,
@@ -142,7 +146,7 @@ fn report(
     if let Some(latency_us) = &outcome.end_to_end_us {
         let quantile_ms = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;
         document["end_to_end_ms"] = serde_json::json!({
-            "read": latency_us.len(),
+            "read": latency_us.len() - outcome.unsent(),
             "p50": quantile_ms(0.50), "p90": quantile_ms(0.90), "p99": quantile_ms(0.99),
             "p999": quantile_ms(0.999), "max": latency_us.max() as f64 / 1000.0,
         });

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
-use hdrhistogram::Histogram;
-use quipu_client::{Client, Codec, Delivery, NewRecord};
+use quipu_client::{Client, Codec, Delivery, NewRecord, Producer};
 use quipu_runtime::Rng;
 use quipu_types::Acks;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -15,6 +14,7 @@ use tokio::time::Instant;
 use super::DRAIN_TIMEOUT;
 use super::deliveries::{self, Sent};
 use super::nodes::{self, Counters};
+use super::outcome::{Outcome, Window, new_histogram};
 use super::reading::{Reading, header_value};
 
 /// Maximum number of deliveries per producer that the counting task has not yet received. It is
@@ -24,10 +24,10 @@ const DELIVERIES_MAX: usize = 200_000;
 const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 /// Number of distinct payloads, so that caching does not distort the result.
 const PAYLOADS: usize = 64;
-/// The highest latency that is recorded, in µs.
-const LATENCY_US_MAX: u64 = 120_000_000;
-/// Without a rate, this many records are sent between two checks of the time.
-const BURST_RECORDS: u64 = 1_000;
+/// How long after the window a producer that is behind its schedule continues to send.
+const CATCH_UP_GRACE: Duration = Duration::from_secs(1);
+/// Unsent records are counted in at most this many steps, because there can be billions.
+const UNSENT_STEPS: u64 = 10_000;
 /// The share of random bytes in a payload that is to be compressed.
 const RANDOM_PERCENT: usize = 40;
 
@@ -48,40 +48,6 @@ pub(super) struct Load {
     pub(super) header: Option<String>,
 }
 
-/// The results of the measurement window.
-#[derive(Debug)]
-pub(super) struct Outcome {
-    pub(super) elapsed: Duration,
-    pub(super) acked: u64,
-    pub(super) failed: u64,
-    pub(super) latency_us: Histogram<u64>,
-    /// How late records were sent, relative to the schedule.
-    pub(super) lag_us: Histogram<u64>,
-    /// The time until a reader had each record, if the records were read.
-    pub(super) end_to_end_us: Option<Histogram<u64>>,
-}
-
-impl Outcome {
-    fn new(elapsed: Duration) -> anyhow::Result<Self> {
-        let latency_us = new_histogram()?;
-        let lag_us = new_histogram()?;
-        Ok(Self { elapsed, acked: 0, failed: 0, latency_us, lag_us, end_to_end_us: None })
-    }
-
-    fn add(&mut self, other: &Self) -> anyhow::Result<()> {
-        self.acked += other.acked;
-        self.failed += other.failed;
-        self.latency_us.add(&other.latency_us)?;
-        self.lag_us.add(&other.lag_us)?;
-        Ok(())
-    }
-}
-
-/// A histogram of microseconds, with three significant digits.
-fn new_histogram() -> anyhow::Result<Histogram<u64>> {
-    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).context("histogram")
-}
-
 /// Runs every producer. Also returns how much the counters at `metrics_addresses` grew during the
 /// measurement window, if there are such addresses.
 pub(super) async fn run(
@@ -91,51 +57,33 @@ pub(super) async fn run(
     topic: &str,
     metrics_addresses: &[String],
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
-    let run_start = Instant::now();
-    let window_start = run_start + load.warmup;
-    let window_end = window_start + load.duration;
+    let window = Window::new(Instant::now(), load.warmup, load.duration);
 
     let mut producers = JoinSet::new();
     for (index, client) in clients.into_iter().enumerate() {
-        let load = load.clone();
-        let topic = topic.to_owned();
-        producers.spawn(produce(
-            load,
-            client,
-            topic,
-            u64::try_from(index)?,
-            run_start,
-            window_start,
-            window_end,
-        ));
+        let seed = u64::try_from(index)?;
+        producers.spawn(produce(load.clone(), client, topic.to_owned(), seed, window));
     }
 
     let (published, has_published) = oneshot::channel();
     let mut readers = JoinSet::new();
     if let Some(reading) = reading {
-        let latency_us = new_histogram()?;
-        readers.spawn(reading.measure(
-            latency_us,
-            run_start,
-            window_start,
-            window_end,
-            has_published,
-        ));
+        readers.spawn(reading.measure(new_histogram()?, window, has_published));
     }
 
-    tokio::time::sleep_until(window_start).await;
+    tokio::time::sleep_until(window.start).await;
     let counters_before = if metrics_addresses.is_empty() {
         None
     } else {
         Some(nodes::read(metrics_addresses).await?)
     };
-    tokio::time::sleep_until(window_end).await;
+    tokio::time::sleep_until(window.end).await;
     let usage = match counters_before {
         Some(before) => Some(nodes::read(metrics_addresses).await?.since(before)),
         None => None,
     };
 
-    let mut total = Outcome::new(load.duration)?;
+    let mut total = Outcome::new(window)?;
     while let Some(outcome) = producers.join_next().await {
         total.add(&outcome??)?;
     }
@@ -144,7 +92,9 @@ pub(super) async fn run(
     let _ = published.send(());
     let read = tokio::time::timeout(DRAIN_TIMEOUT, readers.join_next()).await;
     if let Some(latency_us) = read.context("read the remaining records")? {
-        total.end_to_end_us = Some(latency_us??);
+        let mut latency_us = latency_us??;
+        latency_us.add(&total.unsent_us)?;
+        total.end_to_end_us = Some(latency_us);
     }
     Ok((total, usage))
 }
@@ -154,9 +104,7 @@ async fn produce(
     client: Client,
     topic: String,
     seed: u64,
-    run_start: Instant,
-    window_start: Instant,
-    window_end: Instant,
+    window: Window,
 ) -> anyhow::Result<Outcome> {
     let producer = client
         .producer()
@@ -176,57 +124,88 @@ async fn produce(
 
     let (sender, receiver) = mpsc::channel(DELIVERIES_MAX);
     #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
-    let counting =
-        tokio::spawn(count_deliveries(receiver, load.duration, window_start, window_end));
+    let counting = tokio::spawn(count_deliveries(receiver, window));
 
-    let mut lag_us = new_histogram()?;
-    let schedule = Schedule { rate: load.rate.max(1), producers: load.producers };
-    let mut alarm =
-        if load.rate == 0 { None } else { Some(schedule.alarm(run_start, window_end)?) };
-    let mut number = 0_u64;
-    while Instant::now() < window_end {
-        let due_count = match &mut alarm {
-            None => number + BURST_RECORDS,
-            Some(alarm) => {
-                if alarm.changed().await.is_err() {
-                    break;
-                }
-                *alarm.borrow_and_update()
-            }
-        };
-        while number < due_count {
-            let intended = if load.rate == 0 {
-                Instant::now()
-            } else {
-                run_start + schedule.send_time(number)?
-            };
-            let payload = payloads[usize::try_from(number)? % PAYLOADS].clone();
-            let mut record = NewRecord::new(topic.as_str(), payload);
-            if let Some(header) = &load.header {
-                record = record.header(header, header_value(intended - run_start)?);
-            }
+    let mut outcome = Outcome::new(window)?;
+    let generator =
+        Generator { producer: &producer, topic, payloads, header: load.header, window, sender };
+    if load.rate == 0 {
+        generator.send_unpaced().await?;
+    } else {
+        let schedule = Schedule { rate: load.rate, producers: load.producers };
+        generator.send_on_schedule(schedule, &mut outcome).await?;
+    }
 
-            let delivery = producer.enqueue(record).await?;
-            let delay = intended.elapsed();
-            if intended >= window_start && load.rate != 0 {
-                lag_us.saturating_record(u64::try_from(delay.as_micros())?);
+    // The result can be ignored, because each failure is counted when its delivery is awaited.
+    let _ = producer.flush().await;
+    let joined = tokio::time::timeout(DRAIN_TIMEOUT, counting).await.context("drain")?;
+    outcome.add(&joined??)?;
+    producer.close(crate::connect::CLOSE_TIMEOUT).await?;
+    Ok(outcome)
+}
+
+/// Sends the records of one producer. Dropping it lets the counting task finish.
+struct Generator<'a> {
+    producer: &'a Producer,
+    topic: String,
+    payloads: Vec<Bytes>,
+    header: Option<String>,
+    window: Window,
+    sender: mpsc::Sender<Sent<Delivery>>,
+}
+
+impl Generator<'_> {
+    /// Keeps the client's buffer full until the window ends.
+    async fn send_unpaced(self) -> anyhow::Result<()> {
+        let mut number = 0;
+        loop {
+            let now = Instant::now();
+            if now >= self.window.end {
+                return Ok(());
             }
-            sender
-                .send(Sent { partition: delivery.partition(), intended, delivery })
-                .await
-                .context("the task that counts deliveries has stopped")?;
+            self.send(number, now).await?;
             number += 1;
         }
     }
 
-    drop(sender);
-    // The result can be ignored, because each failure is counted when its delivery is awaited.
-    let _ = producer.flush().await;
-    let joined = tokio::time::timeout(DRAIN_TIMEOUT, counting).await.context("drain")?;
-    let mut outcome = joined??;
-    outcome.lag_us = lag_us;
-    producer.close(crate::connect::CLOSE_TIMEOUT).await?;
-    Ok(outcome)
+    /// Sends each record that is due before the window ends, or counts it as unsent.
+    async fn send_on_schedule(
+        self,
+        schedule: Schedule,
+        outcome: &mut Outcome,
+    ) -> anyhow::Result<()> {
+        let Window { run_start, end, .. } = self.window;
+        let total = schedule.count_before(end - run_start)?;
+        let mut alarm = schedule.alarm(run_start, end)?;
+        let mut due_count = 0;
+        for number in 0..total {
+            while number >= due_count {
+                alarm.changed().await.context("the thread that keeps the schedule has stopped")?;
+                due_count = *alarm.borrow_and_update();
+            }
+            let intended = run_start + schedule.send_time(number)?;
+            self.send(number, intended).await?;
+
+            let now = Instant::now();
+            outcome.record_sent(intended, now);
+            if now >= end + CATCH_UP_GRACE {
+                return schedule.count_unsent(number + 1, now, outcome);
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&self, number: u64, intended: Instant) -> anyhow::Result<()> {
+        let payload = self.payloads[usize::try_from(number)? % PAYLOADS].clone();
+        let mut record = NewRecord::new(self.topic.as_str(), payload);
+        if let Some(header) = &self.header {
+            record = record.header(header, header_value(intended - self.window.run_start)?);
+        }
+
+        let delivery = self.producer.enqueue(record).await?;
+        let sent = Sent { partition: delivery.partition(), intended, delivery };
+        self.sender.send(sent).await.context("the task that counts deliveries has stopped")
+    }
 }
 
 /// Evenly spaced send times: each producer has its share of the rate.
@@ -270,6 +249,29 @@ impl Schedule {
         Ok(u64::try_from(count)? + 1)
     }
 
+    /// The number of records whose send time is before the given time.
+    fn count_before(self, elapsed: Duration) -> anyhow::Result<u64> {
+        let count = (elapsed.as_nanos() * u128::from(self.rate))
+            .div_ceil(1_000_000_000 * u128::from(self.producers));
+        Ok(u64::try_from(count)?)
+    }
+
+    /// Counts the window's records from the number `first` on as unsent. They have waited until
+    /// `now`.
+    fn count_unsent(self, first: u64, now: Instant, outcome: &mut Outcome) -> anyhow::Result<()> {
+        let Window { run_start, start, end } = outcome.window;
+        let total = self.count_before(end - run_start)?;
+        let mut number = first.max(self.count_before(start - run_start)?);
+        let step = total.saturating_sub(number).div_ceil(UNSENT_STEPS);
+        while number < total {
+            let count = step.min(total - number);
+            number += count;
+            let last_intended = run_start + self.send_time(number - 1)?;
+            outcome.record_unsent(count, now - last_intended);
+        }
+        Ok(())
+    }
+
     /// When a record is due.
     fn send_time(self, number: u64) -> anyhow::Result<Duration> {
         let nanos =
@@ -278,27 +280,13 @@ impl Schedule {
     }
 }
 
-/// Counts the deliveries that complete within the measurement window.
 async fn count_deliveries(
     receiver: mpsc::Receiver<Sent<Delivery>>,
-    duration: Duration,
-    window_start: Instant,
-    window_end: Instant,
+    window: Window,
 ) -> anyhow::Result<Outcome> {
-    let mut outcome = Outcome::new(duration)?;
+    let mut outcome = Outcome::new(window)?;
     deliveries::await_all(receiver, |intended, result| {
-        let now = Instant::now();
-        if now < window_start || now > window_end {
-            return;
-        }
-        match result {
-            Ok(_) => {
-                outcome.acked += 1;
-                let latency_us = u64::try_from((now - intended).as_micros()).unwrap_or(u64::MAX);
-                outcome.latency_us.saturating_record(latency_us.max(1));
-            }
-            Err(_) => outcome.failed += 1,
-        }
+        outcome.record_result(intended, Instant::now(), result.is_ok());
     })
     .await;
     Ok(outcome)
@@ -340,6 +328,25 @@ mod tests {
                     "{rate} {producers} {after:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn the_unsent_records_of_the_window_count_with_the_time_that_they_waited() {
+        let second = Duration::from_secs(1);
+        let window = Window::new(Instant::now(), second, second * 10);
+        for (rate, producers, first, unsent, median_ms) in [
+            (1_000, 1, 7_000, 4_000, 3_000),
+            (1_000, 3, 0, 3_333, 6_000),
+            (1_000_000_000, 1, 0, 10_000_000_000, 6_000),
+            (1_000, 1, 11_000, 0, 0),
+        ] {
+            let mut outcome = Outcome::new(window).unwrap();
+            let schedule = Schedule { rate, producers };
+            schedule.count_unsent(first, window.end + second, &mut outcome).unwrap();
+            assert_eq!((outcome.unsent(), outcome.due()), (unsent, unsent));
+            let measured_ms = outcome.latency_us.value_at_quantile(0.5) / 1_000;
+            assert!(measured_ms.abs_diff(median_ms) < 10, "{measured_ms} ms at {rate}/s");
         }
     }
 }

@@ -7,7 +7,8 @@ use anyhow::Context;
 use hdrhistogram::Histogram;
 use quipu_client::{Client, Reader, Record, Start};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+
+use super::outcome::{Window, micros};
 
 /// A reader that starts at the end of the topic, before the first record is published.
 pub(super) struct Reading {
@@ -40,9 +41,7 @@ impl Reading {
     pub(super) async fn measure(
         mut self,
         mut latency_us: Histogram<u64>,
-        run_start: Instant,
-        window_start: Instant,
-        window_end: Instant,
+        window: Window,
         published: oneshot::Receiver<()>,
     ) -> anyhow::Result<Histogram<u64>> {
         let latest = self.client.reader(&self.topic).from(Start::Latest);
@@ -64,11 +63,12 @@ impl Reading {
                 record = self.reader.next() => record.context("the reader has ended")??,
             };
 
-            let intended = self.send_time(&record).map(|since_start| run_start + since_start);
+            let intended =
+                self.send_time(&record).map(|since_start| window.run_start + since_start);
             if let Some(intended) = intended
-                && (window_start..window_end).contains(&intended)
+                && window.contains(intended)
             {
-                latency_us.saturating_record(u64::try_from(intended.elapsed().as_micros())?.max(1));
+                latency_us.saturating_record(micros(intended.elapsed()));
             }
             if let Some(ends) = &mut ends
                 && ends.get(&record.partition).is_some_and(|end| record.offset + 1 >= *end)

@@ -1,0 +1,146 @@
+//! What a run measures, and which records count.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use hdrhistogram::Histogram;
+use tokio::time::Instant;
+
+/// The highest latency that is recorded, in µs: one day. Under overload, latencies grow with the
+/// duration of the run.
+const LATENCY_US_MAX: u64 = 86_400_000_000;
+
+/// The measurement window, which follows the warm-up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Window {
+    /// The start of the warm-up.
+    pub(super) run_start: Instant,
+    pub(super) start: Instant,
+    pub(super) end: Instant,
+}
+
+impl Window {
+    pub(super) fn new(run_start: Instant, warmup: Duration, duration: Duration) -> Self {
+        Self { run_start, start: run_start + warmup, end: run_start + warmup + duration }
+    }
+
+    pub(super) fn duration(self) -> Duration {
+        self.end - self.start
+    }
+
+    pub(super) fn contains(self, time: Instant) -> bool {
+        (self.start..self.end).contains(&time)
+    }
+}
+
+/// The results of the measurement window.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) window: Window,
+    /// The acknowledgements that arrived in the window, which give the throughput.
+    pub(super) acked: u64,
+    /// The records that failed after the warm-up.
+    pub(super) failed: u64,
+    /// The latency of every record that was due in the window, however late its result arrived.
+    /// A failed or unsent record counts with the time that it waited, which is a lower bound.
+    pub(super) latency_us: Histogram<u64>,
+    /// How late records were sent, relative to the schedule.
+    pub(super) lag_us: Histogram<u64>,
+    /// How long the unsent records waited.
+    pub(super) unsent_us: Histogram<u64>,
+    /// The time until a reader had each record, if the records were read. It includes `unsent_us`.
+    pub(super) end_to_end_us: Option<Histogram<u64>>,
+}
+
+impl Outcome {
+    pub(super) fn new(window: Window) -> anyhow::Result<Self> {
+        Ok(Self {
+            window,
+            acked: 0,
+            failed: 0,
+            latency_us: new_histogram()?,
+            lag_us: new_histogram()?,
+            unsent_us: new_histogram()?,
+            end_to_end_us: None,
+        })
+    }
+
+    /// The number of records that were due in the window.
+    pub(super) fn due(&self) -> u64 {
+        self.latency_us.len()
+    }
+
+    /// The number of records that were due in the window, but never sent.
+    pub(super) fn unsent(&self) -> u64 {
+        self.unsent_us.len()
+    }
+
+    pub(super) fn record_sent(&mut self, intended: Instant, now: Instant) {
+        if self.window.contains(intended) {
+            self.lag_us.saturating_record(micros(now - intended));
+        }
+    }
+
+    pub(super) fn record_result(&mut self, intended: Instant, now: Instant, is_acked: bool) {
+        if is_acked {
+            self.acked += u64::from(self.window.contains(now));
+        } else {
+            self.failed += u64::from(now >= self.window.start);
+        }
+        if self.window.contains(intended) {
+            self.latency_us.saturating_record(micros(now - intended));
+        }
+    }
+
+    pub(super) fn record_unsent(&mut self, count: u64, waited: Duration) {
+        for histogram in [&mut self.latency_us, &mut self.lag_us, &mut self.unsent_us] {
+            histogram.saturating_record_n(micros(waited), count);
+        }
+    }
+
+    /// Adds the results of a producer.
+    pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
+        self.acked += other.acked;
+        self.failed += other.failed;
+        self.latency_us.add(&other.latency_us)?;
+        self.lag_us.add(&other.lag_us)?;
+        self.unsent_us.add(&other.unsent_us)?;
+        Ok(())
+    }
+}
+
+/// A histogram of microseconds, with three significant digits.
+pub(super) fn new_histogram() -> anyhow::Result<Histogram<u64>> {
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).context("histogram")
+}
+
+/// A duration in microseconds, and at least 1.
+pub(super) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_record_that_was_due_in_the_window_counts_however_late_its_result_arrives() {
+        let window = Window::new(Instant::now(), SECOND, SECOND);
+        let mut outcome = Outcome::new(window).unwrap();
+        outcome.record_result(window.start, window.end + SECOND, true);
+        outcome.record_result(window.start, window.end + SECOND, false);
+        assert_eq!((outcome.due(), outcome.acked, outcome.failed), (2, 0, 1));
+        assert_eq!(outcome.latency_us.count_at(2_000_000), 2);
+    }
+
+    #[test]
+    fn a_record_of_the_warm_up_counts_only_for_the_throughput() {
+        let window = Window::new(Instant::now(), SECOND, SECOND);
+        let mut outcome = Outcome::new(window).unwrap();
+        outcome.record_result(window.run_start, window.run_start, true);
+        outcome.record_result(window.run_start, window.start, true);
+        assert_eq!((outcome.due(), outcome.acked), (0, 1));
+    }
+}
