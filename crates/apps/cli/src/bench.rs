@@ -10,6 +10,7 @@ mod load;
 mod nodes;
 mod outcome;
 mod reading;
+mod summary;
 
 use std::time::Duration;
 
@@ -37,7 +38,11 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
             client.admin().delete_topic(&topic).await?;
         }
         let (outcome, counters) = outcome?;
-        report(global, &args, partitions, &load, &outcome, counters)
+        report(global, &args, partitions, &load, &outcome, counters)?;
+        for warning in summary::warnings(&load, &outcome) {
+            output::note(&format!("warning: {warning}"));
+        }
+        Ok(())
     })
 }
 
@@ -143,6 +148,9 @@ fn report(
         "generator_lag_p99_ms": outcome.lag_us.value_at_quantile(0.99) as f64 / 1000.0,
     });
 
+    if load.rate != 0 {
+        document["has_kept_up"] = outcome.has_kept_up(load.producers).into();
+    }
     if let Some(latency_us) = &outcome.end_to_end_us {
         let quantile_ms = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;
         document["end_to_end_ms"] = serde_json::json!({

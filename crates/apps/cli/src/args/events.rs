@@ -158,7 +158,8 @@ pub struct BenchArgs {
     /// Partitions of the new topic.
     #[arg(short, long, default_value_t = 12, value_name = "N", conflicts_with = "topic")]
     pub partitions: u32,
-    /// Records per second to send; 0 sends as fast as the cluster accepts them.
+    /// Records per second to send; 0 sends as fast as the cluster accepts them. A warning reports
+    /// if the cluster did not keep up with the rate.
     #[arg(long, default_value_t = 0)]
     pub rate: u64,
     /// Size of one record.

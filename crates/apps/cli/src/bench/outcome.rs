@@ -9,6 +9,9 @@ use tokio::time::Instant;
 /// The highest latency that is recorded, in µs: one day. Under overload, latencies grow with the
 /// duration of the run.
 const LATENCY_US_MAX: u64 = 86_400_000_000;
+/// The share of the due records that a cluster must acknowledge in the window to have kept up.
+/// It is below 100, because the number of records in flight varies.
+const KEPT_UP_PERCENT: u64 = 98;
 
 /// The measurement window, which follows the warm-up.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +78,13 @@ impl Outcome {
         self.unsent_us.len()
     }
 
+    /// Whether the cluster sustained the requested rate.
+    pub(super) fn has_kept_up(&self, producers: u32) -> bool {
+        // At a low rate, the last record of each producer alone can exceed the tolerance.
+        let tolerated = self.acked + u64::from(producers);
+        self.unsent() == 0 && tolerated * 100 >= self.due() * KEPT_UP_PERCENT
+    }
+
     pub(super) fn record_sent(&mut self, intended: Instant, now: Instant) {
         if self.window.contains(intended) {
             self.lag_us.saturating_record(micros(now - intended));
@@ -119,6 +129,12 @@ pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
+/// A rate, rounded to a whole number.
+pub(super) fn per_second(count: u64, duration: Duration) -> u64 {
+    let duration_us = micros(duration);
+    count.saturating_mul(1_000_000).saturating_add(duration_us / 2) / duration_us
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -142,5 +158,19 @@ mod tests {
         outcome.record_result(window.run_start, window.run_start, true);
         outcome.record_result(window.run_start, window.start, true);
         assert_eq!((outcome.due(), outcome.acked), (0, 1));
+    }
+
+    #[test]
+    fn a_cluster_has_kept_up_if_it_acknowledged_nearly_all_records_in_time() {
+        let window = Window::new(Instant::now(), SECOND, SECOND);
+        for (in_time, late, unsent, expected) in
+            [(990, 10, 0, true), (4, 1, 0, true), (970, 30, 0, false), (999, 0, 1, false)]
+        {
+            let mut outcome = Outcome::new(window).unwrap();
+            (0..in_time).for_each(|_| outcome.record_result(window.start, window.start, true));
+            (0..late).for_each(|_| outcome.record_result(window.start, window.end, true));
+            outcome.record_unsent(unsent, SECOND);
+            assert_eq!(outcome.has_kept_up(1), expected, "{in_time} {late} {unsent}");
+        }
     }
 }
