@@ -38,7 +38,14 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
             client.admin().delete_topic(&topic).await?;
         }
         let (outcome, counters) = outcome?;
-        report(global, &args, partitions, &load, &outcome, counters)?;
+        let document = document(&args, partitions, &load, &outcome, counters);
+        match global.output {
+            Format::Table => {
+                output::lines(&summary::lines(&load, partitions, &outcome, counters).join("\n"))?;
+            }
+            Format::Json => output::json(&document)?,
+            Format::Raw => output::lines(&flatten("", &document).join("\n"))?,
+        }
         for warning in summary::warnings(&load, &outcome) {
             output::note(&format!("warning: {warning}"));
         }
@@ -111,14 +118,14 @@ async fn measure(
     load::run(load, clients, reading, topic, addresses).await
 }
 
-fn report(
-    global: &Global,
+/// All figures, for scripts.
+fn document(
     args: &BenchArgs,
     partitions: usize,
     load: &Load,
     outcome: &Outcome,
     counters: Option<Counters>,
-) -> anyhow::Result<()> {
+) -> serde_json::Value {
     let seconds = outcome.window.duration().as_secs_f64();
     let records_per_second = outcome.acked as f64 / seconds;
     let payload_bytes = outcome.acked as f64 * load.record_bytes as f64;
@@ -162,34 +169,25 @@ fn report(
     if let Some(counters) = counters {
         document["nodes"] = counters.document(payload_bytes, seconds);
     }
-
-    if global.output == Format::Json {
-        return output::json(&document);
-    }
-    let rows = flatten("", &document);
-    if global.output == Format::Raw {
-        return rows.iter().try_for_each(|row| output::line(&row.join("=")));
-    }
-    output::table(&["figure", "value"], rows)
+    document
 }
 
-fn flatten(prefix: &str, value: &serde_json::Value) -> Vec<Vec<String>> {
+/// A line `name=value` for each figure.
+fn flatten(prefix: &str, value: &serde_json::Value) -> Vec<String> {
+    let line = |text: &str| vec![format!("{}={text}", prefix.trim_end())];
     match value {
         serde_json::Value::Object(fields) => fields
             .iter()
             .flat_map(|(name, value)| flatten(&format!("{prefix}{name} "), value))
             .collect(),
         serde_json::Value::Number(number) if number.is_f64() => {
-            let rounded = format!("{:.3}", number.as_f64().unwrap_or_default());
-            vec![vec![prefix.trim_end().to_owned(), rounded]]
+            line(&format!("{:.3}", number.as_f64().unwrap_or_default()))
         }
-        serde_json::Value::String(text) => vec![vec![prefix.trim_end().to_owned(), text.clone()]],
+        serde_json::Value::String(text) => line(text),
         serde_json::Value::Null
         | serde_json::Value::Bool(_)
         | serde_json::Value::Number(_)
-        | serde_json::Value::Array(_) => {
-            vec![vec![prefix.trim_end().to_owned(), value.to_string()]]
-        }
+        | serde_json::Value::Array(_) => line(&value.to_string()),
     }
 }
 

@@ -30,6 +30,13 @@ impl Counters {
         }
     }
 
+    /// The main figures, in one line.
+    pub(super) fn summary(self, seconds: f64) -> String {
+        let cores = self.cpu_ms / 1e3 / seconds;
+        let flushes = self.flushes / seconds / self.nodes as f64;
+        format!("{cores:.2} CPU cores in total, {flushes:.0} flushes/s per node")
+    }
+
     /// The figures that guide performance work, such as the CPU time per replicated batch.
     pub(super) fn document(self, payload_bytes: f64, seconds: f64) -> serde_json::Value {
         let per = |value: f64, count: f64| if count > 0.0 { value / count } else { 0.0 };
