@@ -9,20 +9,24 @@ mod deliveries;
 mod load;
 mod nodes;
 mod outcome;
+mod progress;
 mod reading;
 mod summary;
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use quipu_client::{Client, ErrorCode, NewTopic};
 use quipu_types::Acks;
+use tokio::time::Instant;
 
 use crate::args::{BenchArgs, Format, Global};
 use crate::exit::Failure;
 use crate::{connect, output, start_point};
 use load::Load;
 use nodes::Counters;
-use outcome::Outcome;
+use outcome::{Outcome, Window};
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
@@ -115,7 +119,11 @@ async fn measure(
         }
         None => None,
     };
-    load::run(load, clients, reading, topic, addresses).await
+
+    let window = Window::new(Instant::now(), load.warmup, load.duration);
+    let acked = Arc::new(AtomicU64::new(0));
+    let running = Box::pin(load::run(load, window, clients, reading, topic, addresses, &acked));
+    progress::during(window, &acked, running).await
 }
 
 /// All figures, for scripts.

@@ -1,5 +1,7 @@
 //! The load generator.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -49,20 +51,27 @@ pub(super) struct Load {
 }
 
 /// Runs every producer. Also returns how much the counters at `metrics_addresses` grew during the
-/// measurement window, if there are such addresses.
+/// measurement window, if there are such addresses. Adds each acknowledgement to `acked`.
 pub(super) async fn run(
     load: &Load,
+    window: Window,
     clients: Vec<Client>,
     reading: Option<Reading>,
     topic: &str,
     metrics_addresses: &[String],
+    acked: &Arc<AtomicU64>,
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
-    let window = Window::new(Instant::now(), load.warmup, load.duration);
-
     let mut producers = JoinSet::new();
     for (index, client) in clients.into_iter().enumerate() {
         let seed = u64::try_from(index)?;
-        producers.spawn(produce(load.clone(), client, topic.to_owned(), seed, window));
+        producers.spawn(produce(
+            load.clone(),
+            client,
+            topic.to_owned(),
+            seed,
+            window,
+            Arc::clone(acked),
+        ));
     }
 
     let (published, has_published) = oneshot::channel();
@@ -105,6 +114,7 @@ async fn produce(
     topic: String,
     seed: u64,
     window: Window,
+    acked: Arc<AtomicU64>,
 ) -> anyhow::Result<Outcome> {
     let producer = client
         .producer()
@@ -124,7 +134,7 @@ async fn produce(
 
     let (sender, receiver) = mpsc::channel(DELIVERIES_MAX);
     #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
-    let counting = tokio::spawn(count_deliveries(receiver, window));
+    let counting = tokio::spawn(count_deliveries(receiver, window, acked));
 
     let mut outcome = Outcome::new(window)?;
     let generator =
@@ -283,10 +293,12 @@ impl Schedule {
 async fn count_deliveries(
     receiver: mpsc::Receiver<Sent<Delivery>>,
     window: Window,
+    acked: Arc<AtomicU64>,
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(window)?;
     deliveries::await_all(receiver, |intended, result| {
         outcome.record_result(intended, Instant::now(), result.is_ok());
+        acked.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
     })
     .await;
     Ok(outcome)
