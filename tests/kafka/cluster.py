@@ -46,6 +46,10 @@ class Cluster(Fixture):
     def settings_of(self, node: int) -> list[str]:
         return self.settings
 
+    def launcher_of(self, node: int) -> list[str]:
+        """The program under which a node runs, if any, with its arguments."""
+        return []
+
     def start_node(self, node: int) -> None:
         """Starts a node, or restarts it with its data. This does not wait for the node."""
         peers = ",".join(f"{peer}@{it['peer']}" for peer, it in self.listeners.items() if peer in self.members)
@@ -57,7 +61,7 @@ class Cluster(Fixture):
             settings += ["auth.client=require"]
         command = ["quipu", "serve", *(f"--set={it}" for it in settings + self.settings_of(node))]
         environment = {name: value for name, value in self.environment.items() if not name.startswith("QUIPU_")}
-        self.nodes[node] = Process(command, self.home, environment)
+        self.nodes[node] = Process([*self.launcher_of(node), *command], self.home, environment)
 
     def kill(self, node: int) -> None:
         """Sends SIGKILL to a node, which must be running."""
