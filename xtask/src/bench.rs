@@ -1,8 +1,9 @@
-//! `cargo xtask bench`: compares a release build, or `QUIPU_BIN`, with other systems.
+//! The measurements of a release build. `cargo xtask bench` compares it, or `QUIPU_BIN`, with other
+//! systems. `cargo xtask counts` counts its instructions, system calls and bytes.
 
 use anyhow::Result;
 
-use crate::python::BENCHMARK;
+use crate::python::{BENCHMARK, COUNTS};
 use crate::{packages, run};
 
 pub(crate) fn bench(args: &[&str]) -> Result<()> {
@@ -16,7 +17,21 @@ pub(crate) fn bench(args: &[&str]) -> Result<()> {
         return BENCHMARK.run_against(&std::path::absolute(quipu)?, args);
     }
 
-    packages::install_for_release()?;
-    run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])?;
+    build_release()?;
     BENCHMARK.run_against(&release, args)
+}
+
+/// Ignores `QUIPU_BIN`, because the recorded counts are those of a release build.
+pub(crate) fn counts(args: &[&str]) -> Result<()> {
+    let needs_no_build = |word: &&str| ["--help", "-h"].contains(word);
+    if !args.iter().any(needs_no_build) {
+        packages::install_optional(packages::COUNTS);
+        build_release()?;
+    }
+    COUNTS.run_against(&run::in_target_dir("release/quipu"), args)
+}
+
+fn build_release() -> Result<()> {
+    packages::install_for_release()?;
+    run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])
 }

@@ -73,6 +73,7 @@ Usage: cargo xtask <verb>
   archive build, then test the archive with Kafka clients and an S3 server that fails; see --help
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
   bench   compare a release build with Kafka, NATS and RabbitMQ. --help lists its options
+  counts  count the instructions, system calls and bytes of a release build; see --help
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
   deploy  check charts, Compose files, units, images and packages; see --help
   alerts  check the alerts and dashboards, also on three nodes; see --help
@@ -117,6 +118,7 @@ fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
     match (verb, rest) {
         ("chaos", _) => chaos(rest)?,
         ("bench", _) => bench::bench(rest)?,
+        ("counts", _) => bench::counts(rest)?,
         ("release", _) => release::release(rest)?,
         _ if wants_help => run::say(USAGE),
         ("demo", _) => demo(rest)?,

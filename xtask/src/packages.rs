@@ -73,6 +73,13 @@ pub(crate) const PYTHON: Packages = &[
     ("prometheus", &["/usr/bin/prometheus"]),
 ];
 
+/// The counter of instructions, and the clients of its loads.
+pub(crate) const COUNTS: Packages = &[
+    ("python3-confluent-kafka", &["/usr/lib/python3/dist-packages/confluent_kafka"]),
+    ("python3-grpcio", &["/usr/lib/python3/dist-packages/grpc"]),
+    ("valgrind", &["/usr/bin/valgrind"]),
+];
+
 /// The checker of Debian packages.
 pub(crate) const LINTIAN: Packages = &[("lintian", &["/usr/bin/lintian"])];
 

@@ -34,6 +34,7 @@ pub(crate) const KUBERNETES: PythonSuite =
 pub(crate) const BENCHMARK: PythonSuite = suite("benches/versus.py", &[], &[]);
 pub(crate) const WAITS: PythonSuite = suite("benches/waits.py", &["--bin=queue_waits"], &[]);
 pub(crate) const LINKS: PythonSuite = suite("benches/links.py", &[], &[]);
+pub(crate) const COUNTS: PythonSuite = suite("benches/counts.py", &[], packages::COUNTS);
 /// Tests that the other suites report what they cannot run.
 pub(crate) const OUTCOMES: PythonSuite = suite("tests/kafka/test_suite_outcome.py", &[], &[]);
 
