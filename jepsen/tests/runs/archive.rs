@@ -6,14 +6,17 @@ use quipu_jepsen::initial_state::Condition;
 
 use super::{run, seed};
 
-/// The workloads of the run with moves. Each other one has its own run with power losses, because
-/// two cores are too slow for all their processes at a time.
-const WITH_MOVES: [Condition; 2] = [Condition::Streams, Condition::Transactions];
+/// The workloads that run with moves, and the notes that each must cause. The others run with power
+/// losses.
+const WITH_MOVES: [(Condition, &[&str]); 2] = [
+    (Condition::Transactions, &["transactions_aborted"]),
+    (Condition::Streams, &["stream_appends", "stream_conflicts"]),
+];
 
-/// The argument that begins a run with the archive and these conditions.
-fn begin(conditions: impl IntoIterator<Item = Condition>) -> String {
-    let names = Vec::from_iter(conditions.into_iter().map(Condition::name));
-    format!("--begin=archive,{}", names.join(","))
+/// The argument that begins a run with the archive and one workload. On two cores, a second
+/// workload would leave too little CPU time for the first to reach its minimum.
+fn begin(workload: Condition) -> String {
+    format!("--begin=archive,{}", workload.name())
 }
 
 #[test]
@@ -34,8 +37,8 @@ fn archived_workloads_survive_power_losses_and_partitions() -> Result<()> {
     let faults = "--faults=bucket,kill,power,pause-leader,isolate-leader,halves,wiped";
 
     let mut unseen = vec!["queue_delayed", "queue_cancelled", "sagas_completed"];
-    for workload in workloads.filter(|it| !WITH_MOVES.contains(it)) {
-        let (result, _) = run(2, &[&begin([workload]), faults, "--rate=250", "--seed", &seed(15)])?;
+    for workload in workloads.filter(|it| WITH_MOVES.iter().all(|(other, _)| other != it)) {
+        let (result, _) = run(2, &[&begin(workload), faults, "--rate=250", "--seed", &seed(15)])?;
         let notes = &result["report"]["notes"];
         unseen.retain(|name| notes[*name].as_u64().unwrap_or(0) == 0);
     }
@@ -45,15 +48,17 @@ fn archived_workloads_survive_power_losses_and_partitions() -> Result<()> {
 
 /// With four nodes, the move of a shard replaces a replica with an empty one.
 #[test]
-#[ignore = "long: three minutes"]
+#[ignore = "long: three minutes for each of two workloads"]
 fn archived_workloads_survive_moves_and_new_replicas() -> Result<()> {
-    let begin = begin(WITH_MOVES);
     let faults = "--faults=bucket,move-shard,move-partition,kill-leader,power-one,isolate-leader";
 
-    let (result, _) = run(3, &[&begin, faults, "--nodes=4", "--rate=250", "--seed", &seed(16)])?;
-    let notes = &result["report"]["notes"];
-    for name in ["stream_appends", "stream_conflicts", "transactions_aborted"] {
-        assert!(notes[name].as_u64() > Some(0), "{name}: {notes}");
+    for (workload, expected_notes) in WITH_MOVES {
+        let args = [&begin(workload), faults, "--nodes=4", "--rate=250", "--seed", &seed(16)];
+        let (result, _) = run(3, &args)?;
+        let notes = &result["report"]["notes"];
+        for name in expected_notes {
+            assert!(notes[*name].as_u64() > Some(0), "{name}: {notes}");
+        }
     }
     Ok(())
 }
