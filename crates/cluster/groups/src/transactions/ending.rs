@@ -66,7 +66,7 @@ impl Endings {
         id: &GroupName,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
-        self.wait_for_task(shard, id, deadline, |_| false).await;
+        self.wait_for_task(shard, id, deadline, exited).await;
 
         // The task also exits if this node stops leading.
         if shard.groups().read(|groups| ending(groups, id).is_some()) {
@@ -78,23 +78,22 @@ impl Endings {
     /// Waits until the participants have the id's result. The command that stores this may still be
     /// in flight, but it precedes the id's next command.
     pub(super) async fn wait_until_sent(&self, shard: &Shard, id: &GroupName, deadline: Deadline) {
-        self.wait_for_task(shard, id, deadline, |is_sent| *is_sent).await;
+        self.wait_for_task(shard, id, deadline, sent_or_exited).await;
     }
 
-    /// Waits until the id's task exits or `is_far_enough`, but only briefly if a participant is
-    /// unavailable. Half of the caller's time is left for its next step and its response.
-    async fn wait_for_task(
+    /// Waits for an `event` of the id's task, but only briefly if a participant is unavailable.
+    /// Half of the caller's time is left for its next step and its response.
+    async fn wait_for_task<F: Future<Output = ()>>(
         &self,
         shard: &Shard,
         id: &GroupName,
         deadline: Deadline,
-        is_far_enough: fn(&bool) -> bool,
+        event: impl FnOnce(Task) -> F,
     ) {
-        let Some(mut task) = self.ensure_task(shard, id, None) else { return };
+        let Some(task) = self.ensure_task(shard, id, None) else { return };
         let clock = &self.node.clock;
         let deadline = Deadline::after(clock, deadline.remaining(clock) / 2);
-        let progress = async { task.wait_for(is_far_enough).await.is_ok() };
-        let waiting = wait_while(WAIT_MAX, || self.can_end(shard, id), progress);
+        let waiting = wait_while(WAIT_MAX, || self.can_end(shard, id), event(task));
         let _ = deadline.timeout(clock, waiting).await;
     }
 
@@ -148,6 +147,14 @@ impl Endings {
 /// A task holds the sender of its channel until it exits.
 fn is_running(task: &Task) -> bool {
     task.has_changed().is_ok()
+}
+
+async fn exited(mut task: Task) {
+    while task.changed().await.is_ok() {}
+}
+
+async fn sent_or_exited(mut task: Task) {
+    let _ = task.wait_for(|is_sent| *is_sent).await;
 }
 
 /// The transaction of an id and its result, if it is ending.
