@@ -17,6 +17,7 @@ use quipu_types::{NodeId, ShardId};
 
 pub use self::quorum::{Isolation, LostMajority, TargetDown};
 pub(crate) use self::redaction::redact;
+use self::redaction::redact_for_metrics_port;
 pub(crate) use self::stopping::serve_peers;
 use crate::{Broker, metrics};
 
@@ -368,10 +369,12 @@ impl Broker {
         }
     }
 
-    /// What is wrong with the cluster as this node sees it.
+    /// What is wrong with the cluster as this node sees it, without the archive's location,
+    /// because the metrics port has no login.
     #[must_use]
     pub fn cluster_problems(&self) -> Vec<Problem> {
-        self.health_snapshot(&self.image()).problems()
+        let problems = self.health_snapshot(&self.image()).problems();
+        problems.into_iter().map(redact_for_metrics_port).collect()
     }
 
     /// Why this node is not ready for clients: it is isolated, its disk hangs, or it has

@@ -5,6 +5,7 @@ use quipu_types::health::{Moving, Problem};
 /// Replaces the reason of a stall, which may name any topic and the archive's location.
 const HIDDEN_REASON: &str = "the reason is shown only with the permission describe:*";
 const HIDDEN_URL: &str = "its folder";
+const HIDDEN_OBJECT: &str = "`quipu doctor` shows its URL";
 
 /// The problem as a caller may see it. It is never omitted, so that the cluster does not appear
 /// healthy. A caller that sees a topic may see the URLs of its objects, as in a verification.
@@ -33,6 +34,15 @@ pub(crate) fn redact(
         }
         _ => problem,
     }
+}
+
+/// The problem as the metrics port shows it without a login. The metrics name every topic, but not
+/// the archive's location.
+pub(super) fn redact_for_metrics_port(problem: Problem) -> Problem {
+    if let Problem::ArchiveDamaged { topic, partition, .. } = problem {
+        return Problem::ArchiveDamaged { topic, partition, url: HIDDEN_OBJECT.to_owned() };
+    }
+    redact(problem, |_| true, false)
 }
 
 #[cfg(test)]
@@ -64,6 +74,24 @@ mod tests {
 
             let shown = redact(problem, |name| name != "secret", false).to_string();
             assert!(!shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn the_metrics_port_names_topics_but_not_the_location_of_the_archive() {
+        let topic = || TopicName::new("fees").unwrap();
+        let url = || "s3://secret".to_owned();
+        let partition = PartitionIndex::new(0);
+        let reason = "timeout".to_owned();
+
+        for (problem, expected) in [
+            (Problem::ArchiveDamaged { topic: topic(), partition, url: url() }, "fees/0"),
+            (Problem::ArchiveStalled { reason: url() }, "stalled"),
+            (Problem::ArchiveConflict { url: url() }, "another cluster's token"),
+            (Problem::QueueReadFailed { topic: topic(), partition, reason }, "fees/0"),
+        ] {
+            let shown = redact_for_metrics_port(problem).to_string();
+            assert!(shown.contains(expected) && !shown.contains("secret"), "{shown}");
         }
     }
 }
