@@ -13,6 +13,7 @@ mod blocking;
 mod clock;
 mod deadline;
 mod fatal;
+pub mod grid;
 mod log_limiter;
 mod ports;
 mod rng;

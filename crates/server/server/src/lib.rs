@@ -37,7 +37,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use quipu_bucket::Bucket;
 use quipu_listener::kafka::Address;
-use quipu_runtime::{Clock, Fatal, StopReason, TaskGroup};
+use quipu_runtime::{Clock, Fatal, StopReason, TaskGroup, grid};
 
 use config::Config;
 use progress::StartProgress;
@@ -88,6 +88,9 @@ pub fn run(
     if let Some(armed) = std::env::var_os(quipu_failpoint::VARIABLE) {
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
     }
+
+    // The step is shorter than openraft's tick, 13/64 of the heartbeat, so no tick is lost.
+    grid::enable(config.raft.heartbeat / 6);
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
