@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quipu_runtime::grid;
 use tokio::time::Instant;
 
 use crate::consensus::Consensus;
@@ -26,7 +27,7 @@ async fn report(consensus: &Consensus) {
     let peers = consensus.peer_table();
     let mut next_report = Instant::now();
     loop {
-        tokio::time::sleep(peers.config().heartbeat_interval).await;
+        grid::sleep(peers.config().heartbeat_interval).await;
         let waited = peers.flushes().longest_wait();
         if waited < SLOW_WRITE {
             continue;
@@ -51,7 +52,7 @@ async fn report(consensus: &Consensus) {
 async fn shed_leaderships(consensus: &Consensus) {
     let peers = consensus.peer_table();
     loop {
-        tokio::time::sleep(peers.config().election_timeout_min).await;
+        grid::sleep(peers.config().election_timeout_min).await;
         if !peers.flushes().is_stuck() {
             continue;
         }

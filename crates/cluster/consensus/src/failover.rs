@@ -15,9 +15,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
-use quipu_runtime::{OnExit, Rng};
+use quipu_runtime::{OnExit, Rng, grid};
 use quipu_types::{NodeId, ShardId, Term};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use crate::consensus::Consensus;
 use crate::group::RaftGroup;
@@ -36,8 +36,7 @@ const ELECTION_POLL: Duration = Duration::from_millis(20);
 /// Sends node heartbeats at every heartbeat interval, and immediately when their content changes.
 pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
     let peers = Arc::clone(consensus.peer_table());
-    let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = grid::interval(peers.config().heartbeat_interval);
     let mut followers = Followers::default();
 
     loop {
@@ -101,8 +100,7 @@ fn record_lag(consensus: &Consensus) {
 pub(crate) async fn watch(consensus: Arc<Consensus>) {
     let peers = Arc::clone(consensus.peer_table());
     let campaigning = Arc::new(Campaigning::default());
-    let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = grid::interval(peers.config().heartbeat_interval);
     let mut previously_connected = BTreeSet::new();
 
     loop {

@@ -8,6 +8,7 @@ use metrics::Counter;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::appended::Result as Outcome;
 use quipu_peer_proto::message::Body;
+use quipu_runtime::grid;
 use tokio::sync::mpsc;
 
 /// A frame is sent once it reaches this size. A single message may be larger.
@@ -61,7 +62,7 @@ pub(crate) fn starting_with(
 /// An empty frame at every interval. The peer responds to each.
 pub(crate) fn pings(interval: Duration) -> impl Stream<Item = proto::Frame> + Send + 'static {
     stream::unfold((), move |()| async move {
-        tokio::time::sleep(interval).await;
+        grid::sleep(interval).await;
         Some((proto::Frame::default(), ()))
     })
 }

@@ -1,16 +1,21 @@
-//! openraft's tokio runtime, with longer RPC timeouts.
+//! openraft's tokio runtime, with longer RPC timeouts, and with ticks on the timer grid.
 //!
 //! openraft abandons a heartbeat after one heartbeat interval, and a vote or a transfer after the
 //! minimum election timeout. Neither is a setting of its own. The network layer applies the real
 //! limits, because it knows whether the peer is alive. openraft's election timers, leases and read
 //! deadlines do not use [`AsyncRuntime::timeout`]; check that again for each new version.
+//! Also check that only its ticks wait longer than [`EXACT_BELOW`] in `sleep_until`.
 
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
-use openraft::{AsyncRuntime, OptionalSend};
+use openraft::{AsyncRuntime, Instant, OptionalSend};
+use quipu_runtime::grid;
 
 use crate::flushes::DISK_STUCK_AFTER;
+
+/// A shorter sleep is not moved to the grid: openraft sleeps 1 µs between two reports of a flush.
+const EXACT_BELOW: Duration = Duration::from_micros(100);
 
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(TokioRuntime);
@@ -55,7 +60,10 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        let wait = deadline - <Self::Instant as Instant>::now();
+        // The ticks of all Raft groups share a wake-up. Their election timeouts remain random.
+        let delay = if wait < EXACT_BELOW { Duration::ZERO } else { grid::delay_after(wait) };
+        TokioRuntime::sleep_until(deadline + delay)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
