@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quipu_group_state::{Command, GroupName, Leave, LeaveReason, Member, Outcome, Refusal};
 use quipu_node::error::RouteError;
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, grid};
 use quipu_shard::Shard;
 use quipu_types::{Term, TopicId, dead_letters};
 
@@ -35,7 +35,7 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
     let mut keeper = Keeper { coordinator, shard, leader: None };
     loop {
-        tokio::time::sleep(TICK).await;
+        grid::sleep(TICK).await;
         keeper.tick().await;
     }
 }

@@ -8,7 +8,7 @@ use metrics::{Counter, Gauge, counter, gauge};
 use quipu_group_state::{Group, GroupName};
 use quipu_metadata::TopicRecord;
 use quipu_node::Known;
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, grid};
 use quipu_shard::Shard;
 use quipu_types::dead_letters::{self, Settled};
 use quipu_types::{Offset, OffsetGaps, PartitionId, ShardId, TimestampMs, TopicId};
@@ -117,7 +117,7 @@ pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
         counted_losses: BTreeMap::new(),
     };
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        grid::sleep(POLL_INTERVAL).await;
         meter.tick().await;
     }
 }

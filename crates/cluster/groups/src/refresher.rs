@@ -14,7 +14,6 @@ use quipu_group_state::{Group, GroupEpoch, GroupName, Subscribed};
 use quipu_metadata::Image;
 use quipu_shard::Shard;
 use quipu_types::{MetadataVersion, TopicId, TopicName};
-use tokio::time::MissedTickBehavior;
 
 use crate::subscription::resolve;
 use crate::worker::Change;
@@ -29,8 +28,7 @@ type Versions = (MetadataVersion, GroupEpoch);
 
 /// Refreshes a shard's groups while this node is the leader, until cancelled.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
-    let mut ticks = tokio::time::interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = quipu_runtime::grid::interval(TICK);
     let mut schedule = Schedule::default();
     let mut refreshes = FuturesUnordered::new();
 

@@ -23,7 +23,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use quipu_metadata::PartitionMove;
 use quipu_node::{Node, calls, long_poll};
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, grid};
 use quipu_shard::Shard;
 use quipu_types::PartitionId;
 
@@ -82,7 +82,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         }
 
         let clock = &local.clock;
-        let deadline = Deadline::after(clock, INTERVAL);
+        let deadline = Deadline::after(clock, grid::round(INTERVAL));
         let change =
             long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline);
         tokio::select! {

@@ -12,10 +12,9 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_consensus::{RaftGroup, Role};
 use quipu_node::{Node, Payload, calls};
-use quipu_runtime::{Deadline, OnExit};
+use quipu_runtime::{Deadline, OnExit, grid};
 use quipu_types::{EntryId, MetadataVersion, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
-use tokio::time::MissedTickBehavior;
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// A follower that lags more than this serves no reader.
@@ -186,8 +185,7 @@ impl FollowerReads {
     /// Runs until cancelled. The requests overlap, so that a slow node delays no other report, and
     /// their deadline bounds their number.
     async fn collect_reports(self: Arc<Self>, node: Arc<Node>) {
-        let mut ticks = tokio::time::interval(REPORT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = grid::interval(REPORT_INTERVAL);
         let mut requests = FuturesUnordered::new();
         loop {
             let has_readers = self.has_readers.swap(false, Ordering::Relaxed);

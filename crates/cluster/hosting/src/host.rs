@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, join_all};
 use quipu_consensus::{InitializeError, OpenRaftGroupError};
 use quipu_metadata::{Image, ShardRecord};
 use quipu_node::{Node, ShardDuty};
-use quipu_runtime::{Deadline, TaskGroup};
+use quipu_runtime::{Deadline, TaskGroup, grid};
 use quipu_shard::{LocalReplicasError, OpenError, Shard};
 use quipu_types::{MoveId, NodeId, PartitionId, ReplicaId, ShardId};
 
@@ -95,7 +95,7 @@ impl Host {
 
             // If the channel is closed, the metadata group has stopped and the node is shutting
             // down.
-            match tokio::time::timeout(INTERVAL, images.changed()).await {
+            match tokio::time::timeout(grid::round(INTERVAL), images.changed()).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(_)) => std::future::pending().await,
             }

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quipu_metadata::Image;
 use quipu_node::{Node, long_poll};
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, grid};
 use quipu_shard::{Outcome, PartitionControl, Shard};
 
 use plan::Plan;
@@ -41,7 +41,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         }
 
         let clock = &local.clock;
-        let deadline = Deadline::after(clock, INTERVAL);
+        let deadline = Deadline::after(clock, grid::round(INTERVAL));
         long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline).await;
     }
 }

@@ -16,7 +16,7 @@ use quipu_metadata::{Image, TopicRecord};
 use quipu_node::Node;
 use quipu_partition::PartitionHandle;
 use quipu_partition::retention::Limits;
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_runtime::{Deadline, grid, run_blocking};
 use quipu_shard::{Outcome, PartitionControl, Shard};
 use quipu_types::{Offset, PartitionId, ShardId, TimestampMs};
 
@@ -88,7 +88,7 @@ pub(crate) async fn run(
         Task { local, damages, archiver, retry_at: BTreeMap::new(), sealed_at: BTreeMap::new() };
     let mut due_at = Duration::ZERO;
     loop {
-        tokio::time::sleep(interval.min(PRESSURE_INTERVAL)).await;
+        grid::sleep(interval.min(PRESSURE_INTERVAL)).await;
         let now = task.local.clock.monotonic();
         let pressure = task.local.consensus.disk().data_usage().and_then(Pressure::of);
         if now < due_at && pressure.is_none() {

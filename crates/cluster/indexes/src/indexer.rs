@@ -10,7 +10,7 @@ use quipu_metadata::{CONFIRM_INDEXED, Image};
 use quipu_node::error::RouteError;
 use quipu_node::{Node, Payload};
 use quipu_partition::PartitionHandle;
-use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
+use quipu_runtime::{Deadline, LogLimiter, OnExit, grid, run_blocking};
 use quipu_shard::Shard;
 use quipu_types::health::Problem;
 use quipu_types::{PartitionId, ShardId};
@@ -100,7 +100,7 @@ impl Indexer {
             self = indexer;
             if !has_more {
                 let loaded = self.indexes.cold_steps.succeeded.notified();
-                let _ = tokio::time::timeout(PAUSE, loaded).await;
+                let _ = tokio::time::timeout(grid::round(PAUSE), loaded).await;
             }
         }
     }

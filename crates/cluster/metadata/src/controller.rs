@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_consensus::{CallError, ChangeMembersError, Consensus, RaftGroup, Role};
-use quipu_runtime::{Clock, Deadline};
+use quipu_runtime::{Clock, Deadline, grid};
 use quipu_types::{NodeId, ReplicaId};
 
 use crate::command::{Command, Outcome};
@@ -93,7 +93,7 @@ impl Controller {
             tokio::select! {
                 Ok(()) = images.changed() => {}
                 Ok(()) = raft_status.changed() => {}
-                () = tokio::time::sleep(INTERVAL) => {}
+                () = grid::sleep(INTERVAL) => {}
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quipu_runtime::{Clock, OnExit, TaskGroup};
+use quipu_runtime::{Clock, OnExit, TaskGroup, grid};
 use quipu_types::ShardId;
 
 use crate::{Shard, Shards};
@@ -62,7 +62,7 @@ struct LastCheckpoint {
 impl Checkpointer {
     async fn run(mut self) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            grid::sleep(POLL_INTERVAL).await;
             let mut due_shards = self.due_shards();
             due_shards.sort_by_key(|shard| std::cmp::Reverse(shard.debt_bytes()));
             for shard in due_shards {

@@ -37,6 +37,6 @@ pub(crate) async fn run(broker: Broker) {
             broker.inner.isolated.notify_waiters();
         }
         was_isolated = is_isolated;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        quipu_runtime::grid::sleep(POLL_INTERVAL).await;
     }
 }

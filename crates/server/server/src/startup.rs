@@ -27,7 +27,7 @@ use quipu_metadata::bootstrap::{Enrolled, Enrolment, Settings};
 use quipu_metadata::{Addresses, Bootstrap, Identity, Images};
 use quipu_node::NodeEnv;
 use quipu_queues::Queues;
-use quipu_runtime::{Clock, OnExit, Rng, TaskGroup};
+use quipu_runtime::{Clock, OnExit, Rng, TaskGroup, grid};
 use quipu_shard::{CheckpointConfig, Shards, spawn_checkpointer};
 use quipu_types::{NodeId, ShardId};
 use tokio::net::{TcpListener, TcpSocket};
@@ -472,7 +472,7 @@ fn serve_peers(consensus: &Arc<Consensus>, port: Port, tasks: &TaskGroup) {
 /// Resolves when the journal's disk is low, and the metadata group has entries in a sealed file.
 async fn metadata_pins_low_journal(consensus: &Consensus) {
     loop {
-        tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
+        grid::sleep(JOURNAL_POLL_INTERVAL).await;
         if consensus.disk().is_journal_low()
             && consensus.group(ShardId::METADATA).is_some_and(|it| it.pins_journal_files())
         {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quipu_group_state::transactions::TransactionCommand;
 use quipu_group_state::{Command, GroupName};
-use quipu_runtime::Deadline;
+use quipu_runtime::{Deadline, grid};
 use quipu_shard::Shard;
 use quipu_types::Term;
 use quipu_types::transaction::TransactionKey;
@@ -29,7 +29,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
     let mut first_seen: BTreeMap<(Term, TransactionKey), Duration> = BTreeMap::new();
     let mut next_sweep = Deadline::after(clock, SWEEP_INTERVAL);
     loop {
-        tokio::time::sleep(TICK).await;
+        grid::sleep(TICK).await;
 
         let now = clock.monotonic();
         let term = Leadership::of(&shard).term;

@@ -55,7 +55,7 @@ pub(crate) async fn watch(node: NodeId, metadata: Metadata, consensus: Arc<Conse
 
         tokio::select! {
             Ok(()) = images.changed() => {}
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = quipu_runtime::grid::sleep(INTERVAL) => {}
         }
     }
 }

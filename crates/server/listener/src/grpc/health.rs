@@ -27,6 +27,6 @@ pub(super) async fn publish(broker: Broker, reporter: HealthReporter) {
         for service in services {
             reporter.set_service_status(service, status).await;
         }
-        tokio::time::sleep(INTERVAL).await;
+        quipu_runtime::grid::sleep(INTERVAL).await;
     }
 }
