@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ::metrics::{Unit, describe_gauge, gauge};
 use quipu_consensus::{Consensus, DiskState};
-use quipu_runtime::run_blocking;
+use quipu_runtime::{grid, run_blocking};
 
 use crate::reserve;
 
@@ -85,10 +85,13 @@ impl DiskGauge {
                 Err(_job_lost) => return,
             }
 
-            tokio::time::sleep(INTERVAL_MIN).await;
+            let earliest = tokio::time::Instant::now() + INTERVAL_MIN;
             // The next measurement follows a request for one or the timeout, whichever is first.
             let due = self.consensus.disk().measurement_due();
-            let _ = tokio::time::timeout(INTERVAL.saturating_sub(INTERVAL_MIN), due).await;
+            if tokio::time::timeout(grid::round(INTERVAL), due).await.is_ok() {
+                // Only a request needs this timer, so an idle node does not wake up for it.
+                tokio::time::sleep_until(earliest).await;
+            }
         }
     }
 
