@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quipu_metadata::{Image, TopicConfig};
 use quipu_partition::archive::Catalog;
 use quipu_types::health::{NodeWarning, WarningKind};
-use quipu_types::named;
+use quipu_types::{TopicName, named};
 
 use crate::archiver::Archiver;
 
@@ -19,19 +19,16 @@ impl Archiver {
             return Vec::new();
         }
 
-        let mut warnings = Vec::from_iter(self.large_catalogs(&image, sees_topic));
+        let mut warnings = Vec::new();
+        warnings.extend(large_catalogs(self.topics_with_large_catalog(&image), sees_topic));
         if self.node.metadata.is_controller() {
             warnings.extend(missing_backup(&image));
-            warnings.extend(short_retentions(&image, sees_topic));
+            warnings.extend(short_retentions(topics_with_short_retention(&image), sees_topic));
         }
         warnings
     }
 
-    fn large_catalogs(
-        &self,
-        image: &Image,
-        sees_topic: &dyn Fn(&str) -> bool,
-    ) -> Option<NodeWarning> {
+    fn topics_with_large_catalog(&self, image: &Image) -> BTreeSet<TopicName> {
         let mut topics = BTreeSet::new();
         for partition in self.archived_partitions(image) {
             let Ok(led) = self.led(partition) else { continue };
@@ -41,21 +38,27 @@ impl Archiver {
                 topics.insert(led.topic.name.clone());
             }
         }
-        topics.retain(|name| sees_topic(name.as_str()));
-        if topics.is_empty() {
-            return None;
-        }
-
-        let problem = format!(
-            "partitions of {} have reached half of the limit of {} archived objects, at which \
-             their uploads stop",
-            named("topic", topics),
-            Catalog::ENTRIES_MAX
-        );
-        let advice =
-            "lower the retention, add partitions, or raise segment-bytes if it is below 32MiB";
-        Some(warning(problem, advice))
+        topics
     }
+}
+
+fn large_catalogs(
+    mut topics: BTreeSet<TopicName>,
+    sees_topic: &dyn Fn(&str) -> bool,
+) -> Option<NodeWarning> {
+    topics.retain(|name| sees_topic(name.as_str()));
+    if topics.is_empty() {
+        return None;
+    }
+
+    let problem = format!(
+        "partitions of {} have reached half of the limit of {} archived objects, at which \
+         their uploads stop",
+        named("topic", topics),
+        Catalog::ENTRIES_MAX
+    );
+    let advice = "lower the retention, add partitions, or raise segment-bytes if it is below 32MiB";
+    Some(warning(problem, advice))
 }
 
 fn missing_backup(image: &Image) -> Option<NodeWarning> {
@@ -70,13 +73,20 @@ fn missing_backup(image: &Image) -> Option<NodeWarning> {
     Some(warning(problem.to_owned(), advice))
 }
 
-fn short_retentions(image: &Image, sees_topic: &dyn Fn(&str) -> bool) -> Option<NodeWarning> {
-    let mut topics = Vec::new();
+fn topics_with_short_retention(image: &Image) -> BTreeSet<TopicName> {
+    let mut topics = BTreeSet::new();
     for topic in image.listed_topics() {
         if topic.config.is_archived && expires_before_release(&image.effective(topic)) {
-            topics.push(&topic.name);
+            topics.insert(topic.name.clone());
         }
     }
+    topics
+}
+
+fn short_retentions(
+    mut topics: BTreeSet<TopicName>,
+    sees_topic: &dyn Fn(&str) -> bool,
+) -> Option<NodeWarning> {
     topics.retain(|name| sees_topic(name.as_str()));
     if topics.is_empty() {
         return None;
@@ -119,6 +129,21 @@ mod tests {
     use quipu_metadata::topic_config::Cleanup;
 
     use super::*;
+
+    #[test]
+    fn a_warning_names_only_the_topics_that_the_caller_may_see() {
+        let topics = || BTreeSet::from(["fees", "secret"].map(|it| TopicName::new(it).unwrap()));
+
+        for warn in [large_catalogs, short_retentions] {
+            let all = warn(topics(), &|_| true).unwrap().problem;
+            assert!(all.contains("of topics fees, secret "), "{all}");
+
+            let some = warn(topics(), &|name| name == "fees").unwrap().problem;
+            assert!(some.contains("of topic fees ") && !some.contains("secret"), "{some}");
+
+            assert_eq!(warn(topics(), &|_| false), None);
+        }
+    }
 
     #[test]
     fn a_retention_is_too_short_only_if_no_local_limit_can_take_effect() {

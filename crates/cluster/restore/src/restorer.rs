@@ -268,6 +268,23 @@ fn serve_restored(node: &Node, payload: Bytes) -> Result<Bytes, String> {
     Ok(is_complete_on(node, shard, partition).encode())
 }
 
+/// The warning about the topics that are being restored, if there are any.
+fn unfinished_warning(
+    topics: &[TopicName],
+    sees_topic: &dyn Fn(&str) -> bool,
+) -> Option<NodeWarning> {
+    let problem = match topics {
+        [] => return None,
+        [topic] if sees_topic(topic.as_str()) => {
+            format!("topic {topic} is not served until its restore finishes")
+        }
+        [_] => "1 topic is not served until its restore finishes".to_owned(),
+        _ => format!("{} topics are not served until their restore finishes", topics.len()),
+    };
+    let advice = "if `quipu backup restore` was interrupted, run it again to continue".to_owned();
+    Some(NodeWarning { kind: WarningKind::Restore, problem, advice, is_accepted: false })
+}
+
 /// Runs the steps of a restore on a node. Dropping a future does not cancel its step.
 pub struct Restorer {
     node: Arc<Node>,
@@ -293,19 +310,9 @@ impl Restorer {
         }
 
         let image = self.node.image();
-        let topics: Vec<_> =
-            image.topics.values().filter(|topic| topic.restoring.is_some()).collect();
-        let problem = match topics.as_slice() {
-            [] => return Vec::new(),
-            [topic] if sees_topic(topic.name.as_str()) => {
-                format!("topic {} is not served until its restore finishes", topic.name)
-            }
-            [_] => "1 topic is not served until its restore finishes".to_owned(),
-            _ => format!("{} topics are not served until their restore finishes", topics.len()),
-        };
-        let advice =
-            "if `quipu backup restore` was interrupted, run it again to continue".to_owned();
-        vec![NodeWarning { kind: WarningKind::Restore, problem, advice, is_accepted: false }]
+        let restoring = image.topics.values().filter(|topic| topic.restoring.is_some());
+        let names: Vec<TopicName> = restoring.map(|topic| topic.name.clone()).collect();
+        Vec::from_iter(unfinished_warning(&names, sees_topic))
     }
 
     /// The topics that are being restored.
@@ -598,5 +605,21 @@ impl Restorer {
             return Err(target.invalid("it is incomplete").into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unfinished_restore_names_its_topic_only_to_a_caller_that_may_see_it() {
+        let topics = [TopicName::new("secret").unwrap()];
+
+        let named = unfinished_warning(&topics, &|name| name == "secret").unwrap();
+        assert_eq!(named.problem, "topic secret is not served until its restore finishes");
+
+        let hidden = unfinished_warning(&topics, &|name| name != "secret").unwrap();
+        assert_eq!(hidden.problem, "1 topic is not served until its restore finishes");
     }
 }
