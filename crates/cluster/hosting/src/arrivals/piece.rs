@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_metadata::Image;
 use quipu_node::{Node, Payload};
 use quipu_partition::archive::Section;
-use quipu_shard::HostedPartition;
+use quipu_shard::{HostedPartition, Ownership};
 use quipu_types::record::ValidatedBatch;
-use quipu_types::{Offset, PartitionId, Progress, ShardId};
+use quipu_types::{NodeId, Offset, PartitionId, Progress, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::pacing::Pacing;
@@ -81,21 +82,55 @@ pub(super) fn decode_response(bytes: Bytes) -> Result<Piece, String> {
 
 /// Pauses the move of an archived partition before it fills the disk of a follower. That follower
 /// would reject entries, and so not learn of the uploads that allow it to release segments.
-fn check_target_disks(local: &Node, partition: PartitionId) -> Result<(), String> {
-    let image = local.image();
+fn check_target_disks(
+    image: &Image,
+    partition: PartitionId,
+    source: Ownership,
+    is_unfit: impl Fn(NodeId) -> bool,
+) -> Result<(), String> {
+    // A sealed partition is unavailable until its move ends, so that move must not wait.
+    if !source.is_open() {
+        return Ok(());
+    }
+
     let Some(moving) = image.move_of(partition) else { return Ok(()) };
     if image.topic_by_id(&partition.topic).is_none_or(|topic| !topic.config.is_archived) {
         return Ok(());
     }
 
     for node in image.replica_nodes(moving.to) {
-        if local.consensus.is_alive(node) && local.consensus.is_unfit_to_lead(node) {
+        if is_unfit(node) {
             return Err(format!(
                 "the copy waits for node {node}, which has a low or hung disk, or is stopping"
             ));
         }
     }
     Ok(())
+}
+
+/// The offsets of the source's replica that decide where a piece starts.
+#[derive(Clone, Copy)]
+struct SourceOffsets {
+    local_start: Offset,
+    archive_end: Offset,
+    high_watermark: Offset,
+}
+
+impl SourceOffsets {
+    /// Returns `from`, or the archive end if the copy skips to it. Fails if the copy has to wait
+    /// for `disks`, the result of [`check_target_disks`].
+    fn piece_start(self, from: Offset, disks: Result<(), String>) -> Result<Offset, String> {
+        // A copy skips what is archived when it starts, and when a release has overtaken it.
+        // Only a skip or the end of the move frees the copy's disk space, so neither waits for
+        // space.
+        if from < self.archive_end && (from <= self.local_start || disks.is_err()) {
+            return Ok(self.archive_end);
+        }
+        if from < self.high_watermark {
+            disks?;
+        }
+        Ok(from)
+    }
 }
 
 /// Returns the stored batches of a partition that is moving away, starting at an offset, and the
@@ -113,23 +148,21 @@ pub(super) async fn serve_piece(
     let HostedPartition { handle, ownership, .. } =
         hosted.ok_or("the shard does not host the partition")?;
 
-    // A sealed partition is unavailable until its move ends, so that move must not wait.
-    let disks = if ownership.is_open() { check_target_disks(&local, partition) } else { Ok(()) };
+    let is_unfit = |node| local.consensus.is_alive(node) && local.consensus.is_unfit_to_lead(node);
+    let disks = check_target_disks(&local.image(), partition, ownership, is_unfit);
 
     // Read the section first, so that it fits the progress.
     let archive = handle.archive();
     let progress = handle.progress();
-    let from = from.max(progress.log_start());
+    let offsets = SourceOffsets {
+        local_start: handle.local_start(),
+        archive_end: archive.end(),
+        high_watermark: progress.high_watermark(),
+    };
 
-    // A copy skips what is archived when it starts, and when a release has overtaken it.
-    // Only a skip or the end of the move frees the copy's disk space, so neither waits for space.
-    let skips = from < archive.end() && (from <= handle.local_start() || disks.is_err());
-    if !skips && from < progress.high_watermark() {
-        disks?;
-    }
-
-    let from = if skips { archive.end() } else { from };
-    let skipped = skips.then(|| archive.encode().to_vec());
+    let requested = from.max(progress.log_start());
+    let from = offsets.piece_start(requested, disks)?;
+    let skipped = (from > requested).then(|| archive.encode().to_vec());
 
     let until = progress.high_watermark();
     let bytes_max = size_limit(bytes_max, local.consensus.bulk_rate());
@@ -153,9 +186,89 @@ pub(super) async fn serve_piece(
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::{PartitionIndex, TopicId};
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use quipu_metadata::{PartitionMove, ShardRecord, TopicConfig, TopicRecord};
+    use quipu_shard::Stage;
+    use quipu_types::{MoveId, PartitionIndex, ReplicaId, TopicId, TopicName};
 
     use super::*;
+
+    const PARTITION: PartitionId =
+        PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
+    const MOVE: PartitionMove = PartitionMove { id: MoveId::new(1), to: ShardId::new(2) };
+
+    /// An image in which the partition moves from a shard on nodes 1 to 3 to one on nodes 2 to 4.
+    fn image_with_move(is_archived: bool) -> Image {
+        let source = ShardId::new(1);
+        let mut image = Image::default();
+        for (shard, nodes) in [(source, [1, 2, 3]), (MOVE.to, [2, 3, 4])] {
+            let replicas = nodes.map(|node| (ReplicaId::new(node), NodeId::new(node)));
+            image.insert_shard(shard, ShardRecord::new(replicas.to_vec(), 3));
+        }
+
+        image.insert_topic(Arc::new(TopicRecord {
+            id: PARTITION.topic,
+            name: TopicName::new("fees").expect("valid"),
+            partitions: vec![source],
+            partitions_first: 1,
+            grown_to: Vec::new(),
+            replication: 3,
+            lacks_nodes: false,
+            config: TopicConfig { is_archived, ..TopicConfig::default() },
+            own: BTreeSet::new(),
+            was_compacted: false,
+            was_archived: is_archived,
+            moves: BTreeMap::from([(PARTITION.index, MOVE)]),
+            arrived: BTreeMap::new(),
+            approval: None,
+            queues: BTreeMap::new(),
+            deleted_queues: Vec::new(),
+            restoring: None,
+            lineage: None,
+        }));
+        image
+    }
+
+    #[test]
+    fn a_low_disk_of_the_target_pauses_the_move_of_an_archived_partition_until_it_is_sealed() {
+        let open = Ownership::default();
+        let sealed = Ownership { stage: Stage::Sealed(MOVE.id), ..open };
+        let check = |is_archived: bool, source: Ownership, low_disk: u64| {
+            let image = image_with_move(is_archived);
+            check_target_disks(&image, PARTITION, source, |node| node.get() == low_disk)
+        };
+
+        let reason = check(true, open, 4).expect_err("node 4 has a replica of the target");
+        assert!(reason.contains("waits for node 4"), "{reason}");
+
+        assert_eq!(check(true, open, 1), Ok(()), "node 1 has only a replica of the source");
+        assert_eq!(check(false, open, 4), Ok(()), "the topic is not archived");
+        assert_eq!(check(true, sealed, 4), Ok(()), "the source is sealed");
+    }
+
+    #[test]
+    fn a_paused_move_skips_to_the_archive_end_and_waits_only_if_it_lacks_later_records() {
+        let offsets = SourceOffsets {
+            local_start: Offset::new(10),
+            archive_end: Offset::new(20),
+            high_watermark: Offset::new(30),
+        };
+        let start = |from: u64, disks: Result<(), String>| {
+            offsets.piece_start(Offset::new(from), disks).ok().map(Offset::get)
+        };
+
+        for (from, running, paused) in [
+            (10, Some(20), Some(20)),
+            (11, Some(11), Some(20)),
+            (20, Some(20), None),
+            (29, Some(29), None),
+            (30, Some(30), Some(30)),
+        ] {
+            assert_eq!(start(from, Ok(())), running, "running, from {from}");
+            assert_eq!(start(from, Err("low disk".to_owned())), paused, "paused, from {from}");
+        }
+    }
 
     #[test]
     fn the_source_limits_a_piece_by_its_rate_and_its_memory() {
