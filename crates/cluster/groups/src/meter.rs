@@ -203,7 +203,8 @@ impl Meter {
         let now = self.coordinator.node.clock.monotonic();
         let is_watched = now < self.coordinator.measurements.lock().watched_until;
         let is_due = self.last_run.is_none_or(|Run { started_at, duration }| {
-            now >= started_at + MEASURE_INTERVAL
+            // A poll may be slightly early, which must not postpone the measurement to the next.
+            now + POLL_INTERVAL / 2 >= started_at + MEASURE_INTERVAL
                 || (is_watched && now >= started_at + duration * WATCHED_SHARE_DIVISOR)
         });
         if is_due {

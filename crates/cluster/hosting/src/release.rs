@@ -87,15 +87,17 @@ pub(crate) async fn run(
     let mut task =
         Task { local, damages, archiver, retry_at: BTreeMap::new(), sealed_at: BTreeMap::new() };
     let mut due_at = Duration::ZERO;
+    let pause = interval.min(PRESSURE_INTERVAL);
     loop {
-        grid::sleep(interval.min(PRESSURE_INTERVAL)).await;
+        grid::sleep(pause).await;
         let now = task.local.clock.monotonic();
         let pressure = task.local.consensus.disk().data_usage().and_then(Pressure::of);
         if now < due_at && pressure.is_none() {
             continue;
         }
 
-        due_at = now + interval;
+        // A poll may be slightly early, which must not postpone the pass to the next.
+        due_at = now + interval - pause / 2;
         Box::pin(task.pass(pressure, now)).await;
         task.forget_failures(now);
     }
