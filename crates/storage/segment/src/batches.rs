@@ -59,6 +59,19 @@ impl Batches {
         self.next = next;
     }
 
+    /// Copies the batches from the index `first` on, if they fill less than half of the buffer that
+    /// they are slices of. A slice keeps the whole buffer allocated, but a caller accounts only for
+    /// its batches.
+    pub(crate) fn release_sparse_buffer(&mut self, first: usize, buffer_bytes: usize) {
+        let slices = &mut self.batches[first..];
+        let used_bytes: usize = slices.iter().map(Bytes::len).sum();
+        if used_bytes < buffer_bytes / 2 {
+            for batch in slices {
+                *batch = Bytes::copy_from_slice(batch);
+            }
+        }
+    }
+
     /// Drops the last batch but treats it as read. Tests use this to inject a bug.
     pub(crate) fn forget_last(&mut self) {
         self.batches.pop();

@@ -323,6 +323,7 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     let first_bytes = if is_probing { probe_bytes } else { read_ahead_bytes };
     let mut window = Window::new(file, run.path, run.end, first_bytes);
 
+    let earlier_count = out.batches.len();
     let mut position = run.position;
     let mut offset = run.offset;
     while position < run.end && offset < out.until {
@@ -342,5 +343,7 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
         position = found.end();
         offset = found.next;
     }
+
+    out.release_sparse_buffer(earlier_count, read_ahead_bytes);
     Ok(())
 }

@@ -112,14 +112,7 @@ impl BlockRead {
             }
         }
 
-        // A slice keeps the whole block allocated, but a caller accounts only for its batches.
-        let added = &mut out.batches[earlier_count..];
-        let added_bytes: usize = added.iter().map(Bytes::len).sum();
-        if added_bytes < block.stored_bytes / 2 {
-            for batch in added {
-                *batch = Bytes::copy_from_slice(batch);
-            }
-        }
+        out.release_sparse_buffer(earlier_count, block.stored_bytes);
     }
 
     /// The batches that were read.

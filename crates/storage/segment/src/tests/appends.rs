@@ -295,3 +295,14 @@ fn a_batch_that_does_not_fit_costs_only_a_header_read() {
         "the first batch is returned regardless of its size"
     );
 }
+
+#[test]
+fn a_short_read_does_not_keep_its_read_ahead_allocated() {
+    let disk = faulty(1);
+    let (log, _, _) = four_per_segment(&disk, 12);
+
+    let stored = log.reader().read(Offset::ZERO, Offset::new(1), usize::MAX).unwrap().remove(0);
+
+    let buffer = stored.try_into_mut().unwrap();
+    assert_eq!(buffer.capacity(), buffer.len());
+}
