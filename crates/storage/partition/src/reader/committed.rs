@@ -221,6 +221,7 @@ fn without_aborted<E>(
     mut batches: Vec<Bytes>,
     mut is_aborted: impl FnMut(&BatchHeader) -> Result<bool, E>,
 ) -> Result<Vec<Bytes>, E> {
+    let stored_bytes: usize = batches.iter().map(Bytes::len).sum();
     let mut checked_count = 0;
     for batch in &mut batches {
         let header = BatchHeader::decode(batch).expect("it was verified when it was read");
@@ -234,5 +235,14 @@ fn without_aborted<E>(
     }
 
     batches.truncate(checked_count);
+
+    // The remaining batches may share a buffer with the aborted ones and keep it allocated, but a
+    // caller accounts only for the batches that it gets.
+    let remaining_bytes: usize = batches.iter().map(Bytes::len).sum();
+    if remaining_bytes < stored_bytes / 2 {
+        for batch in &mut batches {
+            *batch = Bytes::copy_from_slice(batch);
+        }
+    }
     Ok(batches)
 }
