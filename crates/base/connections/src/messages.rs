@@ -2,7 +2,7 @@
 //!
 //! tonic encodes all messages of a stream into one buffer. That buffer stays as large as the
 //! largest message for as long as the stream is open, and tonic does not report when a message has
-//! been written. This module gives each message its own buffer. The buffer and the message's memory
+//! been written. This module gives each message its own buffers. They and the message's memory
 //! reservation are released when the last byte of the message is written.
 
 use std::convert::Infallible;
@@ -10,9 +10,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::{MapOk, TryFutureExt};
-use futures::stream::{self, BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use parking_lot::Mutex;
@@ -26,6 +26,10 @@ use tonic::server::NamedService;
 const PREFIX_BYTES: usize = 5;
 const NOT_COMPRESSED: u8 = 0;
 
+/// Minimum length of a part that a message shares instead of copying it. Each shared part starts a
+/// new HTTP/2 frame, and each frame needs a system call, which costs more than a shorter copy.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
 /// A response extension. [`WithMessages`] sends its messages instead of the stream that the handler
 /// returned.
 #[derive(Clone)]
@@ -36,21 +40,24 @@ impl Messages {
     pub fn new(
         messages: impl Stream<Item = Result<EncodedMessage, Status>> + Send + 'static,
     ) -> Self {
-        let frames =
-            stream::unfold(Some(messages.boxed()), |messages: Option<BoxStream<'_, _>>| async {
-                let mut messages = messages?;
-                Some(match messages.next().await {
-                    Some(Ok(EncodedMessage(bytes))) => (Frame::data(bytes), Some(messages)),
-                    Some(Err(status)) => (trailers(&status), None),
-                    None => (trailers(&Status::ok("")), None),
-                })
-            });
+        let chunks: BoxStream<'static, Result<Bytes, Status>> = messages
+            .map_ok(|EncodedMessage(chunks)| stream::iter(chunks).map(Ok::<Bytes, Status>))
+            .try_flatten()
+            .boxed();
+        let frames = stream::unfold(Some(chunks), |chunks: Option<BoxStream<'_, _>>| async {
+            let mut chunks = chunks?;
+            Some(match chunks.next().await {
+                Some(Ok(chunk)) => (Frame::data(chunk), Some(chunks)),
+                Some(Err(status)) => (trailers(&status), None),
+                None => (trailers(&Status::ok("")), None),
+            })
+        });
         let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
         Self(Arc::new(Mutex::new(Some(body))))
     }
 
     /// A single message. `reservation` is dropped as in [`EncodedMessage::new`].
-    pub fn one(message: &[u8], reservation: impl Send + 'static) -> Self {
+    pub fn one(message: Bytes, reservation: impl Send + Sync + 'static) -> Self {
         Self::new(stream::iter([Ok(EncodedMessage::new(&[message], reservation))]))
     }
 
@@ -90,33 +97,52 @@ impl<S: Service<R, Response = Response<Body>>, R> Service<R> for WithMessages<S>
     }
 }
 
-/// A gRPC message with its prefix, in a buffer of exactly its size.
+/// A gRPC message with its prefix, as consecutive chunks.
 #[derive(Debug)]
-pub struct EncodedMessage(Bytes);
+pub struct EncodedMessage(Vec<Bytes>);
 
 impl EncodedMessage {
-    /// Concatenates the parts of a message. `reservation` is dropped when the message has been
-    /// written or the stream is reset.
+    /// Builds a message from its parts. If large parts make up nearly all of it, they are shared.
+    /// Other parts are copied. `reservation` is dropped when the message has been written or the
+    /// stream is reset.
     ///
     /// # Panics
     /// If the message has 4 GiB or more.
-    pub fn new(parts: &[impl AsRef<[u8]>], reservation: impl Send + 'static) -> Self {
-        let length: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+    pub fn new(parts: &[Bytes], reservation: impl Send + Sync + 'static) -> Self {
+        let lengths = parts.iter().map(Bytes::len);
+        let length: usize = lengths.clone().sum();
+        let small_bytes: usize = lengths.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum();
+        // The parts may be slices of one buffer. A shared part keeps all of it allocated, so the
+        // copied parts are then in memory twice.
+        let may_share = small_bytes <= length / 8;
+        let copied_bytes = if may_share { small_bytes } else { length };
 
-        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-        bytes.put_u8(NOT_COMPRESSED);
-        bytes.put_u32(u32::try_from(length).expect("responses are limited to a few MiB"));
+        let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + copied_bytes);
+        buffer.put_u8(NOT_COMPRESSED);
+        buffer.put_u32(u32::try_from(length).expect("responses are limited to a few MiB"));
+
+        let mut chunks = Vec::new();
         for part in parts {
-            bytes.extend_from_slice(part.as_ref());
+            if may_share && part.len() >= SHARED_BYTES_MIN {
+                chunks.push(buffer.split().freeze());
+                chunks.push(part.clone());
+            } else {
+                buffer.extend_from_slice(part);
+            }
         }
+        chunks.push(buffer.freeze());
 
-        Self(Bytes::from_owner(ReservedBuffer { bytes, _reservation: reservation }))
+        let reservation = Arc::new(reservation);
+        let reserve = |bytes: Bytes| {
+            Bytes::from_owner(ReservedBuffer { bytes, _reservation: Arc::clone(&reservation) })
+        };
+        Self(chunks.into_iter().filter(|chunk| !chunk.is_empty()).map(reserve).collect())
     }
 }
 
 struct ReservedBuffer<R> {
-    bytes: Vec<u8>,
-    _reservation: R,
+    bytes: Bytes,
+    _reservation: Arc<R>,
 }
 
 impl<R> AsRef<[u8]> for ReservedBuffer<R> {
@@ -151,8 +177,10 @@ mod tests {
     #[tokio::test]
     async fn a_message_keeps_its_reservation_until_it_is_written_though_the_next_is_polled() {
         let memory = Arc::new(());
-        let messages =
-            [1, 2].map(|value| Ok(EncodedMessage::new(&[[8], [value]], Arc::clone(&memory))));
+        let messages = [1, 2].map(|value| {
+            let parts = [Bytes::from_static(&[8]), Bytes::from(vec![value])];
+            Ok(EncodedMessage::new(&parts, Arc::clone(&memory)))
+        });
         let mut body = Messages::new(stream::iter(messages)).into_body();
         let first = next(&mut body).await.into_data().unwrap();
         let second = next(&mut body).await.into_data().unwrap();
@@ -166,9 +194,44 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn large_parts_are_not_copied_and_every_chunk_keeps_the_reservation() {
+        let memory = Arc::new(());
+        let small = Bytes::from_static(b"ab");
+        let large = Bytes::from(vec![7; SHARED_BYTES_MIN]);
+        let parts = [small.clone(), large.clone(), large.clone(), small.clone(), small];
+        let message = EncodedMessage::new(&parts, Arc::clone(&memory));
+        let mut body = Messages::new(stream::iter([Ok(message)])).into_body();
+
+        let mut chunks = Vec::new();
+        for _ in 0..4 {
+            chunks.push(next(&mut body).await.into_data().unwrap());
+        }
+        assert_eq!(code(next(&mut body).await), Code::Ok);
+        assert_eq!(chunks[0][..PREFIX_BYTES], [0, 0, 2, 0, 6]);
+        assert_eq!(chunks.concat()[PREFIX_BYTES..], parts.concat()[..]);
+        assert_eq!([chunks[1].as_ptr(), chunks[2].as_ptr()], [large.as_ptr(); 2]);
+
+        while !chunks.is_empty() {
+            assert_eq!(Arc::strong_count(&memory), 2);
+            chunks.pop();
+        }
+        assert_eq!(Arc::strong_count(&memory), 1);
+    }
+
+    #[test]
+    fn a_message_of_mostly_small_parts_does_not_keep_their_buffer() {
+        let buffer = Bytes::from(vec![7; SHARED_BYTES_MIN * 3 / 2]);
+        let parts = [buffer.slice(..SHARED_BYTES_MIN), buffer.slice(SHARED_BYTES_MIN..)];
+        let message = EncodedMessage::new(&parts, ());
+        drop(parts);
+
+        assert!(buffer.is_unique());
+        assert_eq!(message.0.concat()[PREFIX_BYTES..], buffer[..]);
+    }
+
+    #[tokio::test]
     async fn an_error_ends_the_stream_with_its_status() {
-        let messages =
-            [Err(Status::out_of_range("too large")), Ok(EncodedMessage::new(&[[8, 1]], ()))];
+        let messages = [Err(Status::out_of_range("too large")), Ok(EncodedMessage::new(&[], ()))];
         let mut body = Messages::new(stream::iter(messages)).into_body();
         assert_eq!(code(next(&mut body).await), Code::OutOfRange);
         assert!(body.frame().await.is_none());

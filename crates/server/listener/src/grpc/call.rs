@@ -252,7 +252,7 @@ pub(super) async fn serve(
     match result {
         Ok(reply) if is_fetch && reservation.get().is_some() => {
             let mut response = Response::new(Bytes::new());
-            response.extensions_mut().insert(Messages::one(&reply.message, reservation));
+            response.extensions_mut().insert(Messages::one(reply.message, reservation));
             Ok(response)
         }
         Ok(reply) => {
