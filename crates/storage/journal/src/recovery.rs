@@ -271,15 +271,19 @@ impl JournalDir<'_> {
             .apply(start)
             .map_err(|damage| self.damaged(start.header.position, damage, BTreeSet::new()))?;
 
+        // The files share one buffer, because faulting in a new one takes longer than the replay.
+        let mut bytes = Vec::new();
         for (id, file) in &needed.ledger.files {
             let Some(end) = file.end else { continue };
-            if !self.exists(&self.path(*id))? {
+            let path = self.path(*id);
+            if !self.exists(&path)? {
                 // The file has been recycled. Either a later purge covers its entries, or
                 // `build_indexes` reports them as missing.
                 continue;
             }
 
-            let bytes = self.load(*id)?;
+            load_into(self.disk, &path, &mut bytes)
+                .map_err(|error| io_error("read", &path, error))?;
             let shards = || file.live_ranges.keys().copied().collect::<BTreeSet<_>>();
             let Stop { byte: stop_byte, damage } = replay.run(&bytes, *id, 0..end);
             if let Some(damage) = damage {
@@ -442,10 +446,16 @@ fn rewrite_and_flush(disk: &dyn Disk, path: &Path, bytes: &[u8], at: u64) -> io:
 
 /// Reads a whole file.
 pub(crate) fn load(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    let file = disk.open(path, OpenMode::Read)?;
-    let mut bytes = vec![0; to_usize(file.len()?)];
-    file.read_exact_at(&mut bytes, 0)?;
+    let mut bytes = Vec::new();
+    load_into(disk, path, &mut bytes)?;
     Ok(bytes)
+}
+
+/// Replaces the contents of `bytes` with those of a file.
+fn load_into(disk: &dyn Disk, path: &Path, bytes: &mut Vec<u8>) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::Read)?;
+    bytes.resize(to_usize(file.len()?), 0);
+    file.read_exact_at(bytes, 0)
 }
 
 fn io_error(action: &'static str, path: &Path, source: io::Error) -> OpenError {
