@@ -3,10 +3,10 @@
 //! # Design
 //!
 //! - Must not know: anything about the server except `proto/`.
-//! - The defaults are safe: quorum acknowledgement, idempotence, linger 5 ms, batches of 64 KiB,
-//!   and reading from the earliest event. (Kafka's default, the latest event, makes a new service
-//!   miss its first events.) The topic limits the size of an event, by default to about 1 MiB. The
-//!   limit includes key, headers and about 80 bytes of framing, so a value must be a little smaller.
+//! - The defaults are safe: quorum acknowledgement, idempotence, batches of 64 KiB, and reading
+//!   from the earliest event. (Kafka's default, the latest event, makes a new service miss its
+//!   first events.) The topic limits the size of an event, by default to about 1 MiB. The limit
+//!   includes key, headers and about 80 bytes of framing, so a value must be a little smaller.
 //!   Store larger blobs elsewhere and send a reference.
 //! - Tasks: one that refreshes metadata, one per producer and per reader that owns its state, two
 //!   per consumer (membership, fetching), one per stream to a node. They stop when their handle is

@@ -53,6 +53,30 @@ async fn an_idle_consumer_keeps_its_membership_while_paused_time_advances() {
     assert!(begun.elapsed() < Duration::from_millis(50), "the append did not wake the fetch");
 }
 
+#[tokio::test(start_paused = true)]
+async fn by_default_a_batch_lingers_only_while_a_request_is_in_flight() {
+    let client = MemoryBroker::new().client("test");
+    client.admin().create_topic(NewTopic::new("fees").partitions(2)).await.unwrap();
+    let record = |partition| NewRecord::new("fees", "120").partition(partition);
+    client.publish(record(0)).await.unwrap();
+
+    // The second event arrives at each stage of the first one's request.
+    let begun = Instant::now();
+    for turns in 0..20 {
+        let first = client.enqueue(record(0)).await.unwrap();
+        for _ in 0..turns {
+            tokio::task::yield_now().await;
+        }
+        client.publish(record(1)).await.unwrap();
+        first.await.unwrap();
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+
+    let linger = Duration::from_millis(5);
+    client.producer().linger(linger).build().unwrap().publish(record(0)).await.unwrap();
+    assert!(begun.elapsed() >= linger, "an explicit linger applies to every batch");
+}
+
 #[test]
 fn a_client_can_be_created_outside_a_runtime() {
     let client = MemoryBroker::new().client("test");

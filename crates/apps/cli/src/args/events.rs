@@ -172,9 +172,10 @@ pub struct BenchArgs {
     /// Size of the client's batches.
     #[arg(long, default_value = "64KiB", value_name = "SIZE")]
     pub batch_bytes: String,
-    /// How long the client waits for a batch to fill.
-    #[arg(long, default_value = "5ms", value_name = "DURATION")]
-    pub linger: String,
+    /// How long the client waits for each batch to fill. Default: up to 5ms, and only while an
+    /// earlier request is in flight.
+    #[arg(long, value_name = "DURATION")]
+    pub linger: Option<String>,
     /// Number of producers, each with its own connections.
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub producers: u32,

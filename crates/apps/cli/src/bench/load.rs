@@ -22,8 +22,9 @@ use super::reading::{Reading, header_value};
 /// Maximum number of deliveries per producer that the counting task has not yet received. It is
 /// large, so that the task does not delay the producer.
 const DELIVERIES_MAX: usize = 200_000;
-/// The shortest wait that is worth a wake-up. Records due within this time are sent together.
-const SHORTEST_WAIT: Duration = Duration::from_micros(50);
+/// The shortest wait between two sends. Records due within it are sent together, and their wait
+/// counts as latency. With more wake-ups, the generator would use as much CPU time as a node.
+const SHORTEST_WAIT: Duration = Duration::from_micros(500);
 /// Number of distinct payloads, so that caching does not distort the result.
 const PAYLOADS: usize = 64;
 /// How long after the window a producer that is behind its schedule continues to send.
@@ -42,7 +43,8 @@ pub(super) struct Load {
     pub(super) record_bytes: usize,
     pub(super) is_compressed: bool,
     pub(super) batch_bytes: usize,
-    pub(super) linger: Duration,
+    /// With `None`, the client's default applies.
+    pub(super) linger: Option<Duration>,
     pub(super) producers: u32,
     pub(super) warmup: Duration,
     pub(super) duration: Duration,
@@ -116,10 +118,12 @@ async fn produce(
     window: Window,
     acked: Arc<AtomicU64>,
 ) -> anyhow::Result<Outcome> {
-    let producer = client
-        .producer()
+    let mut builder = client.producer();
+    if let Some(linger) = load.linger {
+        builder = builder.linger(linger);
+    }
+    let producer = builder
         .acks(load.acks)
-        .linger(load.linger)
         .batch_bytes(load.batch_bytes)
         // Payloads repeat, so automatic compression would store fewer bytes than are sent.
         .compression(if load.is_compressed { Codec::Lz4 } else { Codec::None })

@@ -146,7 +146,7 @@ mod tests {
             record_bytes: 1_024,
             is_compressed: false,
             batch_bytes: 65_536,
-            linger: Duration::ZERO,
+            linger: None,
             producers: 1,
             warmup: Duration::ZERO,
             duration: Duration::from_secs(1),

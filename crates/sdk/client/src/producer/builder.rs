@@ -20,6 +20,8 @@ use crate::{Error, Result};
 pub(crate) struct Config {
     pub(super) acks: Acks,
     pub(super) linger: Duration,
+    /// Whether a batch also lingers while the producer has no request in flight.
+    pub(super) lingers_when_idle: bool,
     pub(super) batch_bytes: usize,
     /// Replaces `batch_bytes` in a partition with a backlog.
     pub(super) backlog_batch_bytes: usize,
@@ -55,6 +57,7 @@ impl ProducerBuilder {
         let config = Config {
             acks: Acks::Quorum,
             linger: Duration::from_millis(5),
+            lingers_when_idle: false,
             batch_bytes: 64 << 10,
             backlog_batch_bytes: 256 << 10,
             compression: None,
@@ -75,11 +78,13 @@ impl ProducerBuilder {
         Self { config: Config { acks, ..self.config }, ..self }
     }
 
-    /// How long a batch waits for more events before it is sent. Default: 5 ms. With zero, a batch
-    /// is sent immediately, but events that arrive while earlier batches are in flight are still
-    /// batched.
+    /// How long every batch waits for more events before it is sent. With zero, a batch is sent
+    /// immediately, but events that arrive while earlier batches are in flight are still batched.
+    ///
+    /// By default, a batch waits only while an earlier request is in flight, and for at most 5 ms.
+    /// A single event is thus sent immediately.
     pub fn linger(self, linger: Duration) -> Self {
-        Self { config: Config { linger, ..self.config }, ..self }
+        Self { config: Config { linger, lingers_when_idle: true, ..self.config }, ..self }
     }
 
     /// A batch that reaches this size is sent without lingering. Default: 64 KiB, and 256 KiB

@@ -6,7 +6,7 @@
 //! node), and then waits for the next event. No other step waits.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,6 +78,8 @@ struct Sender {
     identities: Identities,
     /// Partitions that may be able to make progress.
     ready: VecDeque<Key>,
+    /// Partitions with a batch that lingers only until nothing is in flight.
+    lingering: BTreeSet<Key>,
     timers: BinaryHeap<Reverse<(Duration, Key)>>,
     next_tick: Duration,
     /// The last time at which a batch was stored or nothing was outstanding.
@@ -98,6 +100,10 @@ enum Step {
     Wait,
     /// The partition waits until this time.
     At(Duration),
+}
+
+fn has_nothing_in_flight(nodes: &HashMap<NodeId, Node>) -> bool {
+    nodes.values().all(|node| node.in_flight.is_empty())
 }
 
 impl Drop for Sender {
@@ -127,6 +133,7 @@ impl Sender {
             nodes: HashMap::new(),
             identities: Identities::new(config.first_identity),
             ready: VecDeque::new(),
+            lingering: BTreeSet::new(),
             timers: BinaryHeap::new(),
             next_tick: Duration::ZERO,
             stored_at: Duration::ZERO,
@@ -142,6 +149,9 @@ impl Sender {
         loop {
             self.poll_buffers();
             self.poll_timers();
+            if has_nothing_in_flight(&self.nodes) {
+                self.ready.extend(std::mem::take(&mut self.lingering));
+            }
             if let Some(deadline) = self.inbox.expired_close_timeout() {
                 self.give_up(deadline);
             }
@@ -309,7 +319,12 @@ impl Sender {
         let Some(oldest) = partition.buffer.poll_oldest() else { return Step::Wait };
         let due_at = oldest.opened_at + self.config.linger;
         let is_flushed = oldest.id < self.inbox.flush_below() || self.inbox.is_closed();
-        if now < due_at && !oldest.is_sealed && !is_flushed {
+        let is_idle = partition.queue.is_empty() && has_nothing_in_flight(&self.nodes);
+        let may_linger = self.config.lingers_when_idle || !is_idle;
+        if may_linger && now < due_at && !oldest.is_sealed && !is_flushed {
+            if !self.config.lingers_when_idle {
+                self.lingering.insert(key);
+            }
             return Step::At(due_at);
         }
 
