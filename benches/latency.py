@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Callable
 
-from queues import cluster_of, main, report
+from queues import cluster_of, main, report, turns
 
 # `queues` has put tests/kafka on the path.
 import node
@@ -37,11 +37,10 @@ def rounds(args, measure: Callable[[Path], Figures]) -> None:
     """Reports each figure of each build, and the ratios within the rounds."""
     builds = {"": args.quipu} | ({", baseline": args.baseline} if args.baseline else {})
     values = defaultdict(lambda: defaultdict(list))
-    for number in range(args.rounds):
-        for build in reversed(builds) if number % 2 else builds:
-            os.sync()
-            for figure, value in measure(builds[build]).items():
-                values[figure][build].append(value)
+    for build in turns(args.rounds, builds):
+        os.sync()
+        for figure, value in measure(builds[build]).items():
+            values[figure][build].append(value)
 
     for figure, of_builds in values.items():
         for build in builds:

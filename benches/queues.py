@@ -15,6 +15,7 @@ import subprocess
 import sys
 from functools import partial
 from pathlib import Path
+from typing import Iterable, Iterator
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/kafka"))
 import install
@@ -37,12 +38,19 @@ def report(name: str, values: list[float], digits: int = 0) -> None:
     print(f"{name}: {median} ({low} to {high})", flush=True)
 
 
+def turns(rounds: int, names: Iterable[str]) -> Iterator[str]:
+    """Each name once in every round. The order rotates, so that no contender is always the first."""
+    order = list(names)
+    for _ in range(rounds):
+        yield from order
+        order = order[1:] + order[:1]
+
+
 def compare(args, contenders: dict, ratios: list[tuple[str, str]], unit: str = "records/s", digits: int = 0) -> None:
     load_before = os.getloadavg()[0]
     rates = {name: [] for name in contenders}
-    for number in range(args.rounds):
-        for name in reversed(rates) if number % 2 else rates:
-            rates[name].append(contenders[name]())
+    for name in turns(args.rounds, contenders):
+        rates[name].append(contenders[name]())
     for name, values in rates.items():
         report(f"{name} ({unit})", values, digits)
     for ours, theirs in ratios:

@@ -14,7 +14,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from queues import cluster_of, report
+from queues import cluster_of, report, turns
 
 # `queues` has put tests/kafka on the path.
 import install
@@ -72,9 +72,8 @@ def main() -> None:
         drivers["Kafka"].warm("Kafka", args.seconds, args.warm_seconds)
         for size in SIZES:
             rates = {name: [] for name in drivers}
-            for number in range(args.rounds):
-                for name in reversed(rates) if number % 2 else rates:
-                    rates[name].append(drivers[name].rate(size, args.seconds))
+            for name in turns(args.rounds, drivers):
+                rates[name].append(drivers[name].rate(size, args.seconds))
             for name, values in rates.items():
                 report(f"{name}, {size:,} records each (transactions/s)", values, 1)
             report("Quipu / Kafka", [a / b for a, b in zip(*rates.values())], 2)

@@ -25,7 +25,7 @@ from pathlib import Path
 from statistics import geometric_mean, mean, median
 from typing import Callable, Iterator, NamedTuple
 
-from queues import RABBITMQ, cluster_of, start_rabbitmq
+from queues import RABBITMQ, cluster_of, start_rabbitmq, turns
 from transactions import optimized
 
 # `queues` has put tests/kafka on the path.
@@ -301,9 +301,8 @@ def measure(load: Load, args) -> dict:
 
     runs = {"quipu": load.quipu, "peer": load.variants[fastest]}
     rates = {side: [] for side in runs}
-    for number in range(args.rounds):
-        for side in reversed(runs) if number % 2 else runs:
-            rates[side].append(runs[side]())
+    for side in turns(args.rounds, runs):
+        rates[side].append(runs[side]())
 
     peer = {"name": load.peer, "flushes": load.peer_flushes, "generator": fastest, "trials": trials}
     return {
