@@ -17,7 +17,7 @@ from typing import Callable, Iterator, NamedTuple
 from uuid import UUID
 
 from cluster import Cluster
-from node import WAIT, assert_equal
+from node import WAIT, assert_equal, fetch_request
 
 RECORDS_PER_BATCH = 16
 # A batch fits into one HTTP/2 frame and one TCP segment, so it is never split by timing.
@@ -172,10 +172,7 @@ def kafka_batch(cluster: Cluster) -> Iterator[None]:
 
 
 def kafka_fetch(cluster: Cluster) -> Iterator[None]:
-    limit = 1 << 20
-    request = struct.pack(">iiiibii", -1, 500, 1, limit, 0, 0, -1)  # replica, wait, bytes, isolation, no session
-    request += first_partition("read")
-    request += struct.pack(">iqqii", -1, 0, -1, limit, 0)  # epoch, offsets, bytes, no forgotten topics
+    request = fetch_request("read")
     with kafka_connection(cluster, "read") as call:
         while True:
             assert_equal(call(FETCH, 10, request).count(VALUE), RECORDS_PER_BATCH)

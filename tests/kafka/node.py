@@ -95,6 +95,16 @@ class Batch(NamedTuple):
     producer_id: int
 
 
+def fetch_request(topic: str) -> bytes:
+    """The body of a Fetch request of version 10, for the first MiB of partition 0."""
+    name = topic.encode()
+    limit = 1 << 20
+    body = struct.pack(">iiiib", -1, 0, 0, limit, 0)  # replica, wait, min and max bytes, isolation
+    body += struct.pack(f">iiih{len(name)}si", 0, -1, 1, len(name), name, 1)  # no session, one partition
+    body += struct.pack(">iiqqii", 0, -1, 0, -1, limit, 0)  # index, epoch, offsets, bytes, no forgotten topics
+    return body
+
+
 class Fixture:
     """What all kinds of nodes share: a temporary home directory, and the programs that run in it."""
 
@@ -222,18 +232,14 @@ class Fixture:
 
     def batches(self, topic: str) -> list[Batch]:
         """The batches of partition 0. Clients hide the batches, so this sends Fetch version 10 itself."""
-        name = topic.encode()
-        limit = 1 << 20
-        request = struct.pack(">hhih", 1, 10, 0, -1)  # API key, version, correlation id, no client id
-        request += struct.pack(">iiiib", -1, 0, 0, limit, 0)  # replica, wait, min and max bytes, isolation
-        request += struct.pack(f">iiih{len(name)}si", 0, -1, 1, len(name), name, 1)  # no session, one partition
-        request += struct.pack(">iiqqii", 0, -1, 0, -1, limit, 0)  # index, epoch, offsets, bytes, no forgotten topics
+        header = struct.pack(">hhih", 1, 10, 0, -1)  # API key, version, correlation id, no client id
+        request = header + fetch_request(topic)
         host, port = self.brokers[self.leader_of(topic)].split(":")
         with socket.create_connection((host, int(port)), WAIT) as connection, connection.makefile("rb") as stream:
             connection.sendall(struct.pack(">i", len(request)) + request)
             response = stream.read(int.from_bytes(stream.read(4), "big"))
         # The fields before the records have a fixed size, except for the topic's name.
-        records, batches = response[62 + len(name) :], []
+        records, batches = response[62 + len(topic) :], []
         while records:
             length, attributes, producer_id = struct.unpack_from(">8xi9xh20xq", records)
             batches.append(Batch(12 + length, attributes & 7, producer_id))
