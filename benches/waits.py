@@ -12,7 +12,6 @@ A wrong delivery fails the run, but a missed aim does not.
 import argparse
 import json
 import math
-import os
 import re
 import signal
 import statistics
@@ -27,6 +26,7 @@ import node
 from cluster import Cluster
 from queues import cluster_of
 from suite_outcome import Outcome
+from usage import anonymous_mib, processor_seconds
 
 TOPIC = "waits"
 QUEUE = "bench"
@@ -36,19 +36,6 @@ SMOKE = {"delays": 100_000, "parked": 40_000, "probes": 20, "seconds": 2}
 
 def client(args, cluster: Cluster, mode: str, *numbers: int):
     return json.loads(*cluster.run([args.binaries / "queue_waits", mode, *map(str, numbers)]))
-
-
-def of_nodes(cluster: Cluster, file: str) -> list[str]:
-    return [Path(f"/proc/{it.child.pid}/{file}").read_text() for it in cluster.nodes.values()]
-
-
-def anonymous_mib(cluster: Cluster) -> list[float]:
-    return [int(re.search(r"RssAnon:\s*(\d+)", text)[1]) / 1024 for text in of_nodes(cluster, "status")]
-
-
-def processor_seconds(cluster: Cluster) -> list[float]:
-    fields = (text.rpartition(")")[2].split() for text in of_nodes(cluster, "stat"))
-    return [(int(it[11]) + int(it[12])) / os.sysconf("SC_CLK_TCK") for it in fields]
 
 
 def is_indexed(cluster: Cluster) -> bool:
