@@ -33,7 +33,7 @@ import node
 from clients import DEBIAN_PYTHON
 from cluster import NODES, Cluster
 from count_loads import LOADS, Load, create_topics
-from node import ROOT, until
+from node import ROOT
 from suite_outcome import Outcome
 
 TOLERANCE = 0.05
@@ -143,15 +143,8 @@ class CountedCluster(Cluster):
             program.finish()
             self.programs.remove(program)
 
-    def shards(self) -> list[dict]:
-        """The metadata group, and then the other shards."""
-        return sorted(self.query("cluster", "info")["shards"], key=lambda it: it["shard"])
-
     def terms(self) -> list[int]:
         return [it["term"] for it in self.shards()]
-
-    def wait_for_preferred_leaders(self) -> None:
-        until("the preferred leaders", lambda: all(it["leader"] == it["replicas"][0] for it in self.shards()[1:]))
 
     def sample(self, name: str, work) -> Sample:
         """Counts while `work` runs, and until the next multiple of the timers' period. `work` returns its operations."""

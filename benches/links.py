@@ -91,13 +91,6 @@ class Site(Fixture):
         self.kill_programs()
         return code == 0
 
-    def shards(self) -> list[dict]:
-        """The metadata group, and then the other shards."""
-        return sorted(self.query("cluster", "info")["shards"], key=lambda it: it["shard"])
-
-    def wait_for_preferred_leaders(self) -> None:
-        until("the preferred leaders", lambda: all(it["leader"] == it["replicas"][0] for it in self.shards()[1:]))
-
     def partition(self) -> dict:
         return self.query("topic", "describe", TOPIC)["partitions"][0]
 

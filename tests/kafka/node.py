@@ -208,6 +208,13 @@ class Fixture:
         running = [node for node, process in self.nodes.items() if process.child.poll() is None]
         return until(f"a leader of {topic}", lambda: (it := self.leaders(topic)[partition]) in running and it)
 
+    def shards(self) -> list[dict]:
+        """The metadata group, and then the other shards."""
+        return sorted(self.query("cluster", "info")["shards"], key=lambda it: it["shard"])
+
+    def wait_for_preferred_leaders(self) -> None:
+        until("the preferred leaders", lambda: all(it["leader"] == it["replicas"][0] for it in self.shards()[1:]))
+
     def events(self, topic: str) -> list[dict]:
         """All events of a topic, as `quipu sub` prints them once no open transaction hides any."""
 
