@@ -5,10 +5,12 @@
     python3 benches/latency.py [--baseline OLDER_QUIPU] [load] [retention] [first_start] [restart]
 
 Each round has a new cluster, and the rounds of the two builds alternate. Records have 1 KiB.
-`restart` needs three times `--mib` in TMPDIR. Each figure is a median, followed by the lowest and the highest.
+`restart` keeps its cluster for all rounds, and needs three times `--mib` and 8 GiB more in TMPDIR.
+Each figure is a median, followed by the lowest and the highest.
 """
 
 import json
+import math
 import os
 import subprocess
 import tempfile
@@ -29,6 +31,10 @@ LONE_RATE = 50
 PERCENTILES = ("p50", "p99", "p999")
 MANY_PARTITIONS = 10_000
 PARTITIONS_PER_TOPIC = 1_000
+RECORDS_PER_MIB = 1024
+FILL_STEP_SECONDS = 10
+# Long enough to fill the journals, and short enough to add little to the stored data.
+SECONDS_BEFORE_KILL = 3
 
 Figures = dict[str, float]
 
@@ -137,6 +143,10 @@ def first_start(args) -> None:
     rounds(args, measure)
 
 
+def stored_records(cluster: Cluster) -> int:
+    return sum(it["high_watermark"] for it in cluster.query("topic", "describe", "load")["partitions"])
+
+
 def restart(args) -> None:
     """From the start of three nodes that were killed under load, until an acknowledgement and until they are healthy."""
 
@@ -147,21 +157,24 @@ def restart(args) -> None:
             cluster.quipu("pub", f"many-{number}", "--key-field=key", stdin=keyed)
 
     def with_data(cluster: Cluster) -> None:
-        while sum(it["high_watermark"] for it in cluster.query("topic", "describe", "load")["partitions"]) < args.mib << 10:
-            bench(args, cluster, "--topic=load")
+        while (missing := args.mib * RECORDS_PER_MIB - stored_records(cluster)) > 0:
+            # A step at this rate sends at most the missing records.
+            rate = math.ceil(missing / FILL_STEP_SECONDS)
+            cluster.quipu("bench", "--topic=load", f"--rate={rate}", "--warmup=0s", f"--duration={FILL_STEP_SECONDS}s")
 
     for name, fill in {f"{MANY_PARTITIONS:,} partitions": with_partitions, f"{args.mib:,} MiB": with_data}.items():
         with cluster_of(args.quipu) as cluster:
             cluster.create_topic("load", 12)
             fill(cluster)
-            acked, healthy = zip(*(kill_and_start(cluster, args.seconds) for _ in range(args.rounds)))
+            acked, healthy = zip(*(kill_and_start(cluster) for _ in range(args.rounds)))
         report(f"a restart with {name}, until an acknowledgement (s)", acked, 2)
         report(f"a restart with {name}, until healthy (s)", healthy, 2)
 
 
-def kill_and_start(cluster: Cluster, load_seconds: int) -> tuple[float, float]:
-    cluster.start(["quipu", "bench", "--topic=load", "--duration=1h"])
-    time.sleep(load_seconds)
+def kill_and_start(cluster: Cluster) -> tuple[float, float]:
+    generator = cluster.start(["quipu", "bench", "--topic=load", "--duration=1h"])
+    time.sleep(SECONDS_BEFORE_KILL)
+    generator.assert_running()
     for it in NODES:
         cluster.kill(it)
     cluster.kill_programs()
