@@ -254,17 +254,19 @@ class Load(NamedTuple):
     client: Callable[[Cluster], Iterator[None]]
     # The requests of one operation.
     requests: int
-    # Seconds from one request to the next. Under callgrind, all nodes must finish a request in this time.
-    interval: float
+    # The operations of a measurement. Together, all loads must write less than one journal file.
+    operations: int
+    # Seconds from a response to the next request. The followers and the timers of a write finish in this time.
+    pause: float
     stores: bool = True
 
 
 LOADS = {
-    "native-batch": Load(native_batch, 1, 0.1),
-    "kafka-batch": Load(kafka_batch, 1, 0.1),
-    "native-fetch": Load(native_fetch, 1, 0.02, stores=False),
-    "kafka-fetch": Load(kafka_fetch, 1, 0.02, stores=False),
-    "queue-record": Load(queue_record, 3, 0.125),
-    "saga-step": Load(saga_step, 3, 0.25),
-    "transaction": Load(transaction, 2, 0.2),
+    "native-batch": Load(native_batch, requests=1, operations=400, pause=0.01),
+    "kafka-batch": Load(kafka_batch, requests=1, operations=400, pause=0.01),
+    "native-fetch": Load(native_fetch, requests=1, operations=5000, pause=0, stores=False),
+    "kafka-fetch": Load(kafka_fetch, requests=1, operations=6000, pause=0, stores=False),
+    "queue-record": Load(queue_record, requests=3, operations=80, pause=0.02),
+    "saga-step": Load(saga_step, requests=3, operations=40, pause=0.05),
+    "transaction": Load(transaction, requests=2, operations=80, pause=0.05),
 }

@@ -22,9 +22,9 @@ import signal
 import sys
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Iterable, NamedTuple
+from typing import Iterable, Iterator, NamedTuple
 
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/kafka"))
@@ -39,10 +39,11 @@ from suite_outcome import Outcome
 TOLERANCE = 0.05
 # The nodes have timers of this period in seconds, so each measurement lasts a multiple of it.
 TIMER_PERIOD = 5
-# Leaves time in the third period for the followers to finish.
-LOAD_SECONDS = 14
 IDLE = "idle-minute"
-IDLE_SECONDS = 60
+# Half of the idle minute is measured.
+IDLE_SECONDS = 30
+# How long the nodes of the loads are measured without a client.
+BACKGROUND_SECONDS = 20
 # Before a measurement, they open the connections, and make callgrind translate the code.
 WARMUP_OPERATIONS = 3
 
@@ -54,9 +55,11 @@ SETTINGS = [
     # A checkpoint would be charged to whichever load is running.
     "storage.checkpoint-interval=1d",
     # A node stalls while callgrind translates code or writes a profile.
-    "raft.election-min=5s",
-    "raft.election-max=10s",
+    "raft.election-min=8s",
+    "raft.election-max=12s",
 ]
+# Most idle work is per heartbeat and per shard. The less is subtracted from a load, the more exact is the rest.
+QUIET_SETTINGS = ["raft.heartbeat=2500ms", "cluster.shards-per-node=1"]
 # Callgrind counts each byte of `rep movsb` and `rep stosb` as an instruction, so glibc must not use them.
 TUNABLES = ":".join(f"glibc.cpu.x86_rep_{it}_threshold={1 << 30}" for it in ("movsb", "stosb"))
 
@@ -88,7 +91,12 @@ class Sample(NamedTuple):
 
     totals: Counter
     seconds: float
-    operations: int
+    operations: float
+    # How much of the totals idle nodes would have used too.
+    background: Counter = Counter()
+
+    def per_operation(self, figure: str) -> float:
+        return (self.totals[figure] - self.background[figure]) / self.operations
 
 
 def read_trace(lines: Iterable[str]) -> tuple[Counter, Counter]:
@@ -114,9 +122,9 @@ def read_trace(lines: Iterable[str]) -> tuple[Counter, Counter]:
 class CountedCluster(Cluster):
     """Nodes under callgrind. They start without instrumentation, which is faster."""
 
-    def __init__(self, profiles: Path | None):
+    def __init__(self, settings: list[str], profiles: Path | None):
         super().__init__()
-        self.settings = SETTINGS
+        self.settings = [*SETTINGS, *settings]
         self.profiles = profiles
 
     def reserve_listeners(self) -> dict[str, str]:
@@ -180,72 +188,86 @@ def sleep_until(deadline: float) -> None:
 
 
 def send(requests, load: Load, operations: int) -> int:
-    """Sends at a fixed rate, so that requests are never batched, and timers fire as often in every run."""
-    begun = time.monotonic()
-    for number in range(operations * load.requests):
+    """One request is in flight, so that requests are never batched."""
+    for _ in range(operations * load.requests):
         next(requests)
-        sleep_until(begun + (number + 1) * load.interval)
+        time.sleep(load.pause)
     return operations
 
 
 def sample_load(cluster: CountedCluster, name: str) -> Sample:
     load = LOADS[name]
-    operations = int(LOAD_SECONDS / (load.requests * load.interval))
     with closing(load.client(cluster)) as requests:
         send(requests, load, WARMUP_OPERATIONS)
         time.sleep(1)
-        sample = cluster.sample(name, lambda: send(requests, load, operations))
-    is_late = sample.seconds > LOAD_SECONDS + TIMER_PERIOD
-    remark = "; THE NODES WERE TOO SLOW for the fixed rate, so the counts are less exact" if is_late else ""
-    print(f"{name}: {operations} operations in {sample.seconds} s{remark}", flush=True)
+        sample = cluster.sample(name, lambda: send(requests, load, load.operations))
+    print(f"{name}: {sample.operations} operations in {sample.seconds} s", flush=True)
     return sample
 
 
-def sample_idle(cluster: CountedCluster) -> Sample:
-    def wait() -> int:
+def sample_idle(cluster: CountedCluster, name: str, seconds: int) -> Sample:
+    """One operation is a minute."""
+
+    def wait() -> float:
         # `sample` completes the last period.
-        time.sleep(IDLE_SECONDS - TIMER_PERIOD)
-        return 1
+        time.sleep(seconds - TIMER_PERIOD)
+        return 0
 
-    # The work that follows a load must end first.
-    time.sleep(TIMER_PERIOD)
-    return cluster.sample(IDLE, wait)
+    sample = cluster.sample(name, wait)
+    return sample._replace(operations=sample.seconds / 60)
 
 
-def sample_all(cluster: CountedCluster, names: list[str]) -> dict[str, Sample]:
-    cluster.wait_for_preferred_leaders()
-    create_topics(cluster)
-    # The nodes then have the same topics, producers and queues during every measurement.
-    for load in LOADS.values():
-        with closing(load.client(cluster)) as requests:
-            send(requests, load, 1)
-    terms = cluster.terms()
-    cluster.callgrind("instrumentation", "on")
-    # A shard takes its first checkpoint within this time.
-    time.sleep(TIMER_PERIOD)
+@contextmanager
+def instrumented_cluster(settings: list[str], profiles: Path | None) -> Iterator[CountedCluster]:
+    with CountedCluster(settings, profiles) as cluster:
+        try:
+            cluster.wait_for_preferred_leaders()
+            create_topics(cluster)
+            # The nodes then have the same topics, producers and queues during every measurement.
+            for load in LOADS.values():
+                with closing(load.client(cluster)) as requests:
+                    send(requests, load, 1)
+            terms = cluster.terms()
+            cluster.callgrind("instrumentation", "on")
+            # A shard takes its first checkpoint within this time.
+            time.sleep(TIMER_PERIOD)
 
-    samples = {name: sample_load(cluster, name) for name in names}
-    samples[IDLE] = sample_idle(cluster)
-    assert cluster.terms() == terms, "an election has spoiled the counts; repeat the run on an idle machine"
+            yield cluster
+            assert cluster.terms() == terms, "an election has spoiled the counts; repeat the run on an idle machine"
+        except Exception:
+            print(cluster.output())
+            raise
+
+
+def with_background(sample: Sample, idle: Sample) -> Sample:
+    background = {figure: total * sample.seconds / idle.seconds for figure, total in idle.totals.items()}
+    return sample._replace(background=Counter(background))
+
+
+def sample_loads(names: list[str], profiles: Path | None) -> dict[str, Sample]:
+    with instrumented_cluster(QUIET_SETTINGS, profiles) as cluster:
+        samples = {name: sample_load(cluster, name) for name in names}
+        # The work that follows a load must end first.
+        time.sleep(TIMER_PERIOD)
+        idle = sample_idle(cluster, "background", BACKGROUND_SECONDS)
+    return {name: with_background(sample, idle) for name, sample in samples.items()}
+
+
+def sample_all(names: list[str], profiles: Path | None) -> dict[str, Sample]:
+    loads = [it for it in names if it != IDLE]
+    samples = sample_loads(loads, profiles) if loads else {}
+    if IDLE in names:
+        # These nodes have the default heartbeats and shards.
+        with instrumented_cluster([], profiles) as cluster:
+            samples[IDLE] = sample_idle(cluster, IDLE, IDLE_SECONDS)
     return samples
-
-
-def background(samples: dict[str, Sample], name: str, figure: str) -> float:
-    """How much of a load's total idle nodes would have used too."""
-    idle = samples[IDLE]
-    return 0 if name == IDLE else idle.totals[figure] * samples[name].seconds / idle.seconds
-
-
-def per_operation(samples: dict[str, Sample], name: str, figure: str) -> float:
-    sample = samples[name]
-    return (sample.totals[figure] - background(samples, name, figure)) / sample.operations
 
 
 def counts_of(samples: dict[str, Sample]) -> Counts:
     counts = {}
-    for name in samples:
+    for name, sample in samples.items():
         for figure in WRITE_FIGURES if name != IDLE and LOADS[name].stores else READ_FIGURES:
-            counts[name, figure] = per_operation(samples, name, figure)
+            counts[name, figure] = sample.per_operation(figure)
     return counts
 
 
@@ -254,8 +276,8 @@ def print_table(samples: dict[str, Sample], counts: Counts, recorded: Counts) ->
     print(f"{'load':<14}{'figure':<20}{'count':>18}{'idle':>7}{'change':>9}")
     for name, sample in samples.items():
         for figure in [*(it for it in WRITE_FIGURES if (name, it) in counts), WAITS]:
-            value = per_operation(samples, name, figure)
-            share = background(samples, name, figure) / max(1, sample.totals[figure])
+            value = sample.per_operation(figure)
+            share = sample.background[figure] / max(1, sample.totals[figure])
             change = f"{value / recorded[name, figure] - 1:+.1%}" if recorded.get((name, figure)) else ""
             print(f"{name:<14}{figure:<20}{value:>18,.2f}{share:>7.0%}{change:>9}")
 
@@ -292,8 +314,8 @@ def measure(args, outcome: Outcome) -> None:
         args.profiles.mkdir(parents=True, exist_ok=True)
 
     node.QUIPU = args.quipu.absolute()
-    with CountedCluster(args.profiles) as cluster, outcome.test("the measurement", cluster.output):
-        samples = sample_all(cluster, args.only)
+    with outcome.test("the measurement"):
+        samples = sample_all(args.only, args.profiles)
         counts, recorded = counts_of(samples), read_counts(args.file)
         print_table(samples, counts, recorded)
         # A counter that is broken must not look like a gain.
@@ -307,10 +329,11 @@ def measure(args, outcome: Outcome) -> None:
 
 def main() -> int:
     release = os.environ.get("QUIPU_BIN", Path.home() / ".cache/quipu/target/release/quipu")
+    names = [*LOADS, IDLE]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quipu", type=Path, default=release, help="the binary of the nodes")
     parser.add_argument("--file", type=Path, default=ROOT / "benches/counts.tsv", help="the recorded counts")
-    parser.add_argument("--only", nargs="*", choices=LOADS, default=list(LOADS), help="the idle minute always runs")
+    parser.add_argument("--only", nargs="+", choices=names, default=names, metavar="LOAD", help=", ".join(names))
     parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep each node's profile and calls of each load")
     action = parser.add_mutually_exclusive_group()
     action.add_argument("--check", action="store_true", help="fail if a count is 5 %% above the recorded one")
