@@ -25,10 +25,15 @@ pub(crate) fn bench(args: &[&str]) -> Result<()> {
 pub(crate) fn counts(args: &[&str]) -> Result<()> {
     let needs_no_build = |word: &&str| ["--help", "-h"].contains(word);
     if !args.iter().any(needs_no_build) {
-        packages::install_optional(packages::COUNTS);
-        build_release()?;
+        prepare_counts()?;
     }
     COUNTS.run_against(&run::in_target_dir("release/quipu"), args)
+}
+
+/// Installs and builds what [`counts`] needs.
+pub(crate) fn prepare_counts() -> Result<()> {
+    packages::install_optional(packages::COUNTS);
+    build_release()
 }
 
 fn build_release() -> Result<()> {

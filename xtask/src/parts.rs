@@ -10,7 +10,7 @@ use crate::jobs::Job;
 use crate::lints::{self, Targets};
 use crate::python::{self, PythonSuite};
 use crate::suites::{self, PROCESSES, Tests};
-use crate::{debug, fuzz, packages};
+use crate::{bench, debug, fuzz, packages};
 
 /// A part that takes longer fails, and must be split. The time of its preparation does not count.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(40 * 60);
@@ -43,6 +43,8 @@ enum Step {
     /// The defects that [`part_of_plant`] assigns to this part.
     Plants,
     Fuzzers,
+    /// The comparison of a release build with the recorded counts.
+    Counts,
 }
 
 const EVERYTHING: &[&str] = &["."];
@@ -188,6 +190,12 @@ pub(crate) const PARTS: &[Part] = &[
         ],
     },
     Part {
+        name: "counts",
+        about: "instructions, system calls and bytes of a release build",
+        inputs: &["benches", "tests/kafka"],
+        steps: &[Step::Counts],
+    },
+    Part {
         name: "packages",
         about: "the chart, Compose, the unit, the deb and the image",
         inputs: EVERYTHING,
@@ -330,6 +338,10 @@ impl Step {
             Self::Fuzzers => {
                 fuzz::build()?;
                 Ok(vec![Job::Xtask(vec!["fuzz", "--seconds", "40"])])
+            }
+            Self::Counts => {
+                bench::prepare_counts()?;
+                Ok(vec![Job::Xtask(vec!["counts", "--check"])])
             }
         }
     }
