@@ -33,7 +33,7 @@ from versus_results import Figures, Results, describe
 # `queues` has put tests/kafka on the path.
 import install
 import node
-from cluster import NODES, Cluster
+from cluster import NODES
 from foreign_apache import ApacheKafka
 from foreign_build import KAFKA
 from node import QUIPU, ROOT, Fixture, Process, until
@@ -148,25 +148,11 @@ def stored_mib(cluster: Fixture) -> int:
     return int(du.stdout.split()[0])
 
 
-def restart(quipu: Cluster) -> None:
-    for it in NODES:
-        quipu.kill(it)
-    for it in NODES:
-        quipu.start_node(it)
-    quipu.wait_healthy()
-    quipu.wait_for_preferred_leaders()
-
-
 @contextmanager
 def awaiting_deletion(cluster: Fixture) -> Iterator[None]:
     """Servers delete in the background. The next run needs the disk space, and must not be disturbed."""
     limit = stored_mib(cluster) + LEFTOVER_MIB
     yield
-    if stored_mib(cluster) < limit:
-        return
-    # Quipu deletes files at its next checkpoint. That is a minute away, but only seconds after a start.
-    if isinstance(cluster, Cluster):
-        restart(cluster)
     until("the deletion of a run's data", lambda: stored_mib(cluster) < limit)
 
 
@@ -521,6 +507,8 @@ def running(cluster: Fixture) -> Iterator[Fixture]:
 def new_quipu() -> Fixture:
     quipu = cluster_of(QUIPU)
     quipu.settings.append("kafka.group-initial-delay=0s")
+    # The files of a deleted topic are removed at the next checkpoint, which by default is a minute later.
+    quipu.settings.append("storage.checkpoint-interval=5s")
     return quipu
 
 
