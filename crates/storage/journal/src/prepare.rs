@@ -6,6 +6,8 @@
 //! number. Both operations are slow, so a helper thread performs them while the writer's current
 //! file still has space. When flushes are large, writing the zeros would cost as much disk
 //! bandwidth as the data and save almost nothing, so the blocks of a new file are only allocated.
+//! They are also only allocated when files fill up quickly, because zeros would then be written so
+//! often that they delay a noticeable share of the flushes.
 //!
 //! When files fill up quickly, a purged file keeps its old contents, because they will soon be
 //! overwritten. When files fill up slowly, a purged file is zeroed or removed immediately, because
@@ -147,12 +149,15 @@ impl Preparer {
         self.state.lock()
     }
 
-    /// Takes the next file, creating it now if none is ready.
-    pub(crate) fn take(&self, last: LastFile) -> io::Result<Prepared> {
+    /// Takes the next file, creating it now if none is ready. At a start there is no `last` file.
+    /// A spare is then reused without being erased, and a new file is zeroed.
+    pub(crate) fn take(&self, last: Option<LastFile>) -> io::Result<Prepared> {
         let mut state = self.state();
-        let are_flushes_small = last.flush_bytes < LARGE_FLUSH_BYTES;
-        state.new_blocks = if are_flushes_small { Blocks::Zeros } else { Blocks::Reserved };
-        state.is_filling_slowly = !last.filled_quickly;
+        if let Some(LastFile { flush_bytes, filled_quickly }) = last {
+            let is_busy = filled_quickly || flush_bytes >= LARGE_FLUSH_BYTES;
+            state.new_blocks = if is_busy { Blocks::Reserved } else { Blocks::Zeros };
+            state.is_filling_slowly = !filled_quickly;
+        }
 
         while state.ready.is_empty() && state.is_creating {
             self.changed.wait(&mut state);
@@ -536,11 +541,26 @@ mod tests {
     fn a_file_that_the_writer_waits_for_is_durable_after_one_flush() {
         let disk = FaultyDisk::new(1, Faults::default());
         let preparer = preparer_on(&disk);
-        let prepared = preparer.take(LastFile { flush_bytes: 0, filled_quickly: false }).unwrap();
+        let prepared = preparer.take(None).unwrap();
         assert_eq!(disk.syncs(), 1);
 
         let file = disk.power_cut().open(&preparer.path(prepared.id), OpenMode::Read).unwrap();
         assert_eq!(file.len().unwrap(), FILE_BYTES);
+    }
+
+    #[test]
+    fn new_files_are_not_zeroed_while_files_fill_up_quickly() {
+        let flushes_to_prepare = |filled_quickly| {
+            let disk = FaultyDisk::new(1, Faults::default());
+            let preparer = preparer_on(&disk);
+            preparer.take(Some(LastFile { flush_bytes: 1 << 10, filled_quickly })).unwrap();
+            let before = disk.syncs();
+            assert!(preparer.step());
+            disk.syncs() - before
+        };
+
+        assert_eq!(flushes_to_prepare(true), 1);
+        assert!(flushes_to_prepare(false) > 1, "zeros are flushed in steps");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use self::active::{Active, RollReason};
 use crate::encoder::Encoder;
 use crate::frame::{FrameMeta, Kind};
 use crate::ledger::Ledger;
-use crate::prepare::{LastFile, Preparer};
+use crate::prepare::Preparer;
 use crate::queue::{Batch, Op, Work};
 use crate::recovery::Newest;
 use crate::shared::{Expiry, Shared};
@@ -66,9 +66,7 @@ impl Writer {
                 (active, None)
             }
             torn => {
-                // There are no statistics yet. With these values, a spare is reused without being
-                // erased, and a new file is zeroed.
-                let first = preparer.take(LastFile { flush_bytes: 0, filled_quickly: true })?;
+                let first = preparer.take(None)?;
                 (Active::new(first, Some(Clock::thread_instant())), torn)
             }
         };

@@ -130,7 +130,7 @@ impl Writer {
         let age = self.active.holds_data_since.map(|since| since.elapsed());
         let filled_quickly = reason == RollReason::Full
             && age.is_some_and(|age| age < self.config.fast_fill_threshold());
-        let next = self.preparer.take(LastFile { flush_bytes, filled_quickly })?;
+        let next = self.preparer.take(Some(LastFile { flush_bytes, filled_quickly }))?;
 
         let holds_data_since = match reason {
             RollReason::Full => Some(Clock::thread_instant()),
