@@ -1,5 +1,6 @@
 //! The `quipu` command on clusters of real processes, and the documents that show its output.
 
+mod bench;
 mod builds;
 mod canary;
 mod components;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use quipu_client::{Client, ErrorCode, NewTopic};
+use quipu_client::{Client, ErrorCode, NewTopic, stop_signal};
 use quipu_types::Acks;
 use tokio::time::Instant;
 
@@ -34,27 +34,58 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let topic = choose_topic(&client, &args).await?;
-        let partitions = client.admin().describe_topic(&topic).await?.partitions.len();
-        let addresses = nodes::addresses(args.node_metrics.as_deref())?;
+        let result = unless_interrupted(report(global, &args, &load, &client, &topic)).await;
 
-        let outcome = measure(global, &load, &topic, &addresses).await;
         if args.topic.is_none() && !args.keep_topic {
-            client.admin().delete_topic(&topic).await?;
+            delete_topic(&client, &topic).await;
         }
-        let (outcome, counters) = outcome?;
-        let document = document(&args, partitions, &load, &outcome, counters);
-        match global.output {
-            Format::Table => {
-                output::lines(&summary::lines(&load, partitions, &outcome, counters).join("\n"))?;
-            }
-            Format::Json => output::json(&document)?,
-            Format::Raw => output::lines(&flatten("", &document).join("\n"))?,
-        }
-        for warning in summary::warnings(&load, &outcome) {
-            output::note(&format!("warning: {warning}"));
-        }
-        Ok(())
+        result
     })
+}
+
+async fn unless_interrupted(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::select! {
+        biased;
+        () = stop_signal() => anyhow::bail!("interrupted"),
+        result = Box::pin(work) => result,
+    }
+}
+
+/// Measures, and prints the result.
+async fn report(
+    global: &Global,
+    args: &BenchArgs,
+    load: &Load,
+    client: &Client,
+    topic: &str,
+) -> anyhow::Result<()> {
+    let partitions = client.admin().describe_topic(topic).await?.partitions.len();
+    let addresses = nodes::addresses(args.node_metrics.as_deref())?;
+    let (outcome, counters) = measure(global, load, topic, &addresses).await?;
+
+    let document = document(args, partitions, load, &outcome, counters);
+    match global.output {
+        Format::Table => {
+            output::lines(&summary::lines(load, partitions, &outcome, counters).join("\n"))?;
+        }
+        Format::Json => output::json(&document)?,
+        Format::Raw => output::lines(&flatten("", &document).join("\n"))?,
+    }
+    for warning in summary::warnings(load, &outcome) {
+        output::note(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
+/// A failure is only a warning, because the result of the run is valid.
+async fn delete_topic(client: &Client, topic: &str) {
+    let deletion = async {
+        client.admin().delete_topic(topic).await?;
+        Ok(())
+    };
+    if let Err(error) = unless_interrupted(deletion).await {
+        output::note(&format!("warning: topic {topic} may remain, so delete it: {error:#}"));
+    }
 }
 
 fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
@@ -64,8 +95,16 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
         other => return Err(Failure::usage(format!("--acks {other}: expected leader or quorum"))),
     };
     let record_bytes = start_point::bytes(&args.record_bytes)?;
-    if record_bytes == 0 {
-        return Err(Failure::usage("--record-bytes 0: a record has at least one byte"));
+    let duration = start_point::duration(&args.duration)?;
+    for (flag, is_zero) in [
+        ("record-bytes", record_bytes == 0),
+        ("duration", duration.is_zero()),
+        ("partitions", args.partitions == 0),
+        ("producers", args.producers == 0),
+    ] {
+        if is_zero {
+            return Err(Failure::usage(format!("--{flag} must be more than 0")));
+        }
     }
 
     Ok(Load {
@@ -75,9 +114,9 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
         is_compressed: args.compress,
         batch_bytes: start_point::bytes(&args.batch_bytes)?,
         linger: args.linger.as_deref().map(start_point::duration).transpose()?,
-        producers: args.producers.max(1),
+        producers: args.producers,
         warmup: start_point::duration(&args.warmup)?,
-        duration: start_point::duration(&args.duration)?,
+        duration,
         header: args.end_to_end.then(reading::header_name),
     })
 }

@@ -152,7 +152,8 @@ pub struct RangeArgs {
 /// `quipu bench`.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// Topic to use. Default: a new topic with a random name.
+    /// Topic to use. Default: a new topic with a random name, which needs the permissions
+    /// create, publish and delete on `bench-*`.
     #[arg(long)]
     pub topic: Option<String>,
     /// Partitions of the new topic.

@@ -53,7 +53,7 @@ pub(super) struct Load {
 }
 
 /// Runs every producer. Also returns how much the counters at `metrics_addresses` grew during the
-/// measurement window, if there are such addresses. Adds each acknowledgement to `acked`.
+/// measurement window, if they could be read. Adds each acknowledgement to `acked`.
 pub(super) async fn run(
     load: &Load,
     window: Window,
@@ -83,14 +83,10 @@ pub(super) async fn run(
     }
 
     tokio::time::sleep_until(window.start).await;
-    let counters_before = if metrics_addresses.is_empty() {
-        None
-    } else {
-        Some(nodes::read(metrics_addresses).await?)
-    };
+    let counters_before = nodes::read_or_warn(metrics_addresses).await;
     tokio::time::sleep_until(window.end).await;
     let usage = match counters_before {
-        Some(before) => Some(nodes::read(metrics_addresses).await?.since(before)),
+        Some(before) => nodes::read_or_warn(metrics_addresses).await.map(|it| it.since(before)),
         None => None,
     };
 

@@ -6,6 +6,8 @@ use anyhow::{Context, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use crate::output;
+
 /// Sums over all nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counters {
@@ -67,8 +69,22 @@ pub(super) fn addresses(given: Option<&str>) -> anyhow::Result<Vec<String>> {
     Ok(nodes.iter().filter_map(|node| node["metrics"].as_str().map(str::to_owned)).collect())
 }
 
-/// Reads every node's counters.
-pub(super) async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
+/// Reads every node's counters, if there are addresses. A node that is down does not fail the run.
+pub(super) async fn read_or_warn(addresses: &[String]) -> Option<Counters> {
+    if addresses.is_empty() {
+        return None;
+    }
+
+    match read(addresses).await {
+        Ok(counters) => Some(counters),
+        Err(error) => {
+            output::note(&format!("warning: the result omits what the nodes used: {error:#}"));
+            None
+        }
+    }
+}
+
+async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     let mut total = Counters {
         nodes: addresses.len(),
         cpu_ms: 0.0,
