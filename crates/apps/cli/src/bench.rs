@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use anyhow::Context;
 use quipu_client::{Client, ErrorCode, NewTopic, stop_signal};
 use quipu_types::Acks;
 use tokio::time::Instant;
@@ -137,7 +138,8 @@ async fn choose_topic(client: &Client, args: &BenchArgs) -> anyhow::Result<Strin
         }
         created => created,
     };
-    Ok(created?.name)
+    let created = created.context("create a topic for the run; --topic selects an existing one")?;
+    Ok(created.name)
 }
 
 /// Runs the load, and counts the resources that the nodes used during the measurement.

@@ -20,10 +20,11 @@ pub(super) fn lines(
 ) -> Vec<String> {
     let duration = outcome.window.duration();
     let setup = format!(
-        "{}, {}, records of {}, measured for {}",
+        "{}, {}, records of {}, acks={}, measured for {}",
         text::counted(load.producers, "producer"),
         text::counted(partitions, "partition"),
         text::bytes(load.record_bytes as u64),
+        load.acks,
         text::duration(micros(duration) / 1_000),
     );
     let mut figures = vec![
@@ -165,7 +166,7 @@ mod tests {
     fn the_result_has_units_and_a_histogram_that_shows_a_single_slow_record() {
         let (load, outcome) = finished_run(1_000);
         let expected = [
-            "Load        1 producer, 12 partitions, records of 1.00 KiB, measured for 1.0s",
+            "Load        1 producer, 12 partitions, records of 1.00 KiB, acks=quorum, measured for 1.0s",
             "Throughput  1,000 records/s, 1.02 MB/s (requested: 1,000 records/s)",
             "Latency     p50 1.5 ms, p90 2.5 ms, p99 2.5 ms, p99.9 2.5 ms, max 12 ms",
             "",
