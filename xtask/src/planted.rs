@@ -66,13 +66,13 @@ enum Search {
 pub(crate) fn planted(args: &[&str]) -> Result<()> {
     let plants = chosen(args)?;
     debug::build_chaos()?;
-    let suites = suites::build(&["--tests"], Tests::All)?;
 
     let mut rows = vec!["\n| defect | result | seconds |\n|---|---|---:|".to_owned()];
     let mut unproven = Vec::new();
     let mut skipped = Vec::new();
     for plant in plants {
         run::say(&format!("{}: {}", plant.name, plant.does));
+        let suites = suites_for(plant.finder)?;
         let began = run::now();
         let checks = checks(plant.finder, &suites);
         let search =
@@ -114,6 +114,15 @@ fn search(count: usize, mut run: impl FnMut(usize, bool) -> Result<Verdict>) -> 
         }
     }
     Ok(Search::Missed)
+}
+
+/// Compiles the suites that may have the finder's test. `--tests` omits the unit tests of some
+/// libraries.
+fn suites_for(finder: Finder) -> Result<Vec<Suite>> {
+    match finder {
+        Finder::Test("lib", _) => suites::build_libraries(Tests::All),
+        _ => suites::build(&["--tests"], Tests::All),
+    }
 }
 
 fn checks(finder: Finder, suites: &[Suite]) -> Vec<Check> {
