@@ -119,10 +119,10 @@ fn search(count: usize, mut run: impl FnMut(usize, bool) -> Result<Verdict>) -> 
 /// Compiles the suites that may have the finder's test. `--tests` omits the unit tests of some
 /// libraries.
 fn suites_for(finder: Finder) -> Result<Vec<Suite>> {
-    match finder {
-        Finder::Test("lib", _) => suites::build_libraries(Tests::All),
-        _ => suites::build(&["--tests"], Tests::All),
+    if matches!(finder, Finder::Test("lib", _)) {
+        return suites::build_libraries(Tests::All);
     }
+    suites::build(&["--tests"], Tests::All)
 }
 
 fn checks(finder: Finder, suites: &[Suite]) -> Vec<Check> {
