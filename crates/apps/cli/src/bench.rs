@@ -18,12 +18,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::Context;
-use quipu_client::{Client, ErrorCode, NewTopic, stop_signal};
+use quipu_client::{Client, ErrorCode, NewTopic};
 use quipu_types::Acks;
 use tokio::time::Instant;
 
 use crate::args::{BenchArgs, Format, Global};
-use crate::exit::Failure;
+use crate::exit::{Failure, unless_interrupted};
 use crate::{connect, output, start_point};
 use load::Load;
 use nodes::Counters;
@@ -35,21 +35,14 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         let topic = choose_topic(&client, &args).await?;
-        let result = unless_interrupted(report(global, &args, &load, &client, &topic)).await;
+        let reporting = report(global, &args, &load, &client, &topic);
+        let result = unless_interrupted("interrupted", reporting).await;
 
         if args.topic.is_none() && !args.keep_topic {
             delete_topic(&client, &topic).await;
         }
         result
     })
-}
-
-async fn unless_interrupted(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    tokio::select! {
-        biased;
-        () = stop_signal() => anyhow::bail!("interrupted"),
-        result = Box::pin(work) => result,
-    }
 }
 
 /// Measures, and prints the result.
@@ -84,7 +77,7 @@ async fn delete_topic(client: &Client, topic: &str) {
         client.admin().delete_topic(topic).await?;
         Ok(())
     };
-    if let Err(error) = unless_interrupted(deletion).await {
+    if let Err(error) = unless_interrupted("interrupted", deletion).await {
         output::note(&format!("warning: topic {topic} may remain, so delete it: {error:#}"));
     }
 }

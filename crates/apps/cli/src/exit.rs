@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quipu_client::TransportErrorKind;
+use quipu_client::{TransportErrorKind, stop_signal};
 use quipu_types::{Effect, ErrorCode};
 
 use crate::args::{Global, ListPage};
@@ -52,6 +52,21 @@ impl Failure {
     /// A failure that only sets the exit code, because the command has already reported it.
     pub fn silent(code: u8) -> anyhow::Error {
         Self::with_code(code, "")
+    }
+}
+
+/// Runs `work`, or drops it and fails with `message` if the user interrupts the command.
+pub(crate) fn unless_interrupted<T>(
+    message: impl Into<String>,
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> impl Future<Output = anyhow::Result<T>> {
+    let work = Box::pin(work);
+    async move {
+        tokio::select! {
+            biased;
+            () = stop_signal() => Err(Failure::with_code(FAILED, message)),
+            result = work => result,
+        }
     }
 }
 

@@ -9,13 +9,13 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 
-use anyhow::{Context, anyhow, ensure};
-use quipu_client::{Client, End, Error, Start, stop_signal};
+use anyhow::{Context, ensure};
+use quipu_client::{Client, End, Error, Start};
 use quipu_insight::decode::SchemaKey;
 use quipu_types::schema::SchemaGuid;
 
 use crate::args::{Format, Global, TopicExportArgs};
-use crate::exit::{CONFLICT, Failure, INCOMPLETE};
+use crate::exit::{CONFLICT, Failure, INCOMPLETE, unless_interrupted};
 use crate::transaction::{Hidden, note_hidden_records};
 use crate::{connect, output, start_point};
 use file::Schema;
@@ -70,11 +70,8 @@ async fn to_file(
     ensure!(!path.exists(), Failure::with_code(CONFLICT, conflict));
     let mut file = File::create_new(path).with_context(|| format!("create {name}"))?;
 
-    let outcome = tokio::select! {
-        biased;
-        () = stop_signal() => Err(anyhow!("interrupted; {name} was not written")),
-        outcome = write(&mut file) => outcome,
-    };
+    let outcome =
+        unless_interrupted(format!("interrupted; {name} was not written"), write(&mut file)).await;
     let synced = outcome.and_then(|counts| {
         writer::check_write(file.sync_all())?;
         Ok(counts)

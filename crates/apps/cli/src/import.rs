@@ -11,11 +11,9 @@ use std::io::{BufReader, Seek};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quipu_client::{
-    Client, Delivery, Effect, NewRecord, Producer, Start, partition_for_key, stop_signal,
-};
+use quipu_client::{Client, Delivery, Effect, NewRecord, Producer, Start, partition_for_key};
 use quipu_insight::document::Draft;
 use quipu_types::limits::TOPIC_PARTITIONS_MAX;
 
@@ -230,11 +228,7 @@ impl Import<'_> {
     async fn run(mut self) -> anyhow::Result<()> {
         let earlier = self.progress;
         let earlier_starts = self.progress_file.tail_starts.clone();
-        let outcome = tokio::select! {
-            biased;
-            () = stop_signal() => Err(anyhow!("interrupted")),
-            outcome = Box::pin(self.publish()) => outcome,
-        };
+        let outcome = exit::unless_interrupted("interrupted", self.publish()).await;
         let Err(error) = outcome else {
             self.progress_file.remove();
             return Ok(());

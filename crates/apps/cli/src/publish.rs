@@ -24,7 +24,7 @@ use quipu_types::{Acks, ErrorCode};
 use serde_json::value::RawValue;
 
 use crate::args::{Format, Global, PubArgs};
-use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE, code_of};
+use crate::exit::{DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE, code_of, unless_interrupted};
 use crate::{connect, output};
 
 mod account;
@@ -453,10 +453,8 @@ async fn publish_lines(
         tickets: VecDeque::new(),
         outcomes: LineOutcomes::default(),
     };
-    let send_result = tokio::select! {
-        send_result = sending.send(&mut lines, template, &bar) => send_result,
-        () = stop_signal() => Err(Failure::with_code(FAILED, "interrupted")),
-    };
+    let send_result =
+        unless_interrupted("interrupted", sending.send(&mut lines, template, &bar)).await;
 
     // Regardless of why sending ended, wait for the lines that the producer has accepted, and count
     // them.

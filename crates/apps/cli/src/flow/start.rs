@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quipu_client::{Client, stop_signal};
+use quipu_client::Client;
 use quipu_events::Bus;
 use quipu_workflow::{Flow, FlowState, Status};
 
 use super::show;
 use crate::args::{Format, Global, StartArgs};
-use crate::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::exit::{FAILED, Failure, UNAVAILABLE, unless_interrupted};
 use crate::{connect, output, start_point};
 
 /// How often a login that may not read the history reads the status.
@@ -40,10 +40,8 @@ pub(super) async fn run(global: &Global, args: StartArgs) -> anyhow::Result<()> 
 
     output::note(&format!("waiting for {id}"));
     let may_read = sent.state.is_some() || may_read_history(&client, &flow).await?;
-    tokio::select! {
-        result = Box::pin(show_end(global, &flow, id, wait, may_read)) => result,
-        () = stop_signal() => anyhow::bail!("interrupted; {id} continues"),
-    }
+    let showing = show_end(global, &flow, id, wait, may_read);
+    unless_interrupted(format!("interrupted; {id} continues"), showing).await
 }
 
 /// Queries a node. Trying the read instead would put a denial into the audit log.

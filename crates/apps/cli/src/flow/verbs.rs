@@ -1,7 +1,6 @@
 //! Sends a verb to one instance, or to all that match a filter.
 
-use anyhow::{Context, anyhow, ensure};
-use quipu_client::stop_signal;
+use anyhow::{Context, ensure};
 use quipu_insight::flows::effect;
 use quipu_workflow::{Bulk, Filter, Flow, Sent, Verb};
 use serde::Serialize;
@@ -11,7 +10,7 @@ use super::list::filter_of;
 use super::{connect_to_flow, flow_of, show};
 use crate::args::{Format, Global, InstanceTargets};
 use crate::confirm::confirm;
-use crate::exit::Failure;
+use crate::exit::{Failure, unless_interrupted};
 use crate::output::{self, counted, optional};
 use crate::queue::progress::Progress;
 
@@ -102,10 +101,9 @@ async fn send_to_many(
     confirm(flow.name(), targets.yes, &format!("{} (for {selected})", effect(verb)))?;
 
     let request_id = targets.request_id.clone().unwrap_or_else(|| Uuid::now_v7().to_string());
-    let outcome = tokio::select! {
-        result = send_pages(&flow, filter, verb, &request_id, &mut tally) => result,
-        () = stop_signal() => Err(anyhow!("interrupted; more instances may have it than are shown")),
-    };
+    let sending = send_pages(&flow, filter, verb, &request_id, &mut tally);
+    let outcome =
+        unless_interrupted("interrupted; more instances may have it than are shown", sending).await;
 
     // A closed output must not hide a failure.
     let print_result = tally.print(global);

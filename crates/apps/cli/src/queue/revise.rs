@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use quipu_client::queue::{Queue, Queues, ReviseOutcome, Verb};
-use quipu_client::stop_signal;
 use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::revise::{Reviser, Stopped};
 use serde::Serialize;
@@ -17,7 +16,7 @@ use super::records::Scan;
 use super::{definition, is_confirmed};
 use crate::args::{Format, Global, QueueConsent, QueueRecords};
 use crate::confirm::warn_of;
-use crate::exit::{CONFLICT, FAILED, Failure, NOT_FOUND};
+use crate::exit::{CONFLICT, Failure, NOT_FOUND, unless_interrupted};
 use crate::output::{self, counted};
 
 /// One command changes at most this many records. Their offsets take 160 MB.
@@ -73,10 +72,8 @@ pub(super) async fn run(
     let effect = change.effect(&counted(report.remaining, "record"), destination.as_deref());
     let mut result: anyhow::Result<()> = Ok(());
     if report.remaining > 0 && is_confirmed(&queue, consent, &effect)? {
-        result = tokio::select! {
-            result = Box::pin(apply(&change, queues, &queue, &offsets, &mut report)) => result,
-            () = stop_signal() => Err(Failure::with_code(FAILED, "interrupted")),
-        };
+        let applying = apply(&change, queues, &queue, &offsets, &mut report);
+        result = unless_interrupted("interrupted", applying).await;
         output::note(&change.summary(&counted(report.done, "record")));
     }
 
