@@ -379,7 +379,7 @@ fn start(args: &LocalNode) -> anyhow::Result<()> {
     match absent_node {
         None => {
             wait_ready(&layout)?;
-            if ports::addresses_of_members(&layout) != earlier_addresses {
+            if ports::have_changed(&earlier_addresses, &ports::addresses_of_members(&layout)) {
                 output::note("the node has other ports than before:");
                 show_ports(&layout);
             }

@@ -89,6 +89,11 @@ pub(super) fn addresses_of_members(layout: &Layout) -> Vec<Option<String>> {
     layout.members().flat_map(|node| USUAL.map(|(listener, _)| address(node, listener))).collect()
 }
 
+/// Whether a listener has lost its address. A node that was killed while it started had none.
+pub(super) fn have_changed(earlier: &[Option<String>], now: &[Option<String>]) -> bool {
+    earlier.iter().zip(now).any(|(earlier, now)| earlier.is_some() && earlier != now)
+}
+
 /// The line with the console's URL. `login` is the command that connects to the cluster, if the
 /// console needs a login.
 pub(crate) fn console_line(url: &str, login: Option<&str>) -> String {
@@ -118,6 +123,19 @@ mod tests {
             get(&root, "listeners", "kafka").unwrap().as_str().unwrap().to_owned()
         };
         layout.nodes.iter().map(address).collect()
+    }
+
+    #[test]
+    fn a_port_has_changed_only_if_it_was_known() {
+        for (earlier, now, expected) in [
+            (Some(":9092"), Some(":9092"), false),
+            (None, Some(":9092"), false),
+            (Some(":9092"), Some(":9093"), true),
+            (Some(":9092"), None, true),
+        ] {
+            let [earlier, now] = [earlier, now].map(|address| [address.map(str::to_owned)]);
+            assert_eq!(have_changed(&earlier, &now), expected, "{earlier:?} {now:?}");
+        }
     }
 
     #[test]
