@@ -43,18 +43,13 @@ impl Archiver {
 }
 
 fn large_catalogs(
-    mut topics: BTreeSet<TopicName>,
+    topics: BTreeSet<TopicName>,
     sees_topic: &dyn Fn(&str) -> bool,
 ) -> Option<NodeWarning> {
-    topics.retain(|name| sees_topic(name.as_str()));
-    if topics.is_empty() {
-        return None;
-    }
-
+    let topics = named_if_visible(topics, sees_topic)?;
     let problem = format!(
-        "partitions of {} have reached half of the limit of {} archived objects, at which \
+        "partitions of {topics} have reached half of the limit of {} archived objects, at which \
          their uploads stop",
-        named("topic", topics),
         Catalog::ENTRIES_MAX
     );
     let advice = "lower the retention, add partitions, or raise segment-bytes if it is below 32MiB";
@@ -84,22 +79,26 @@ fn topics_with_short_retention(image: &Image) -> BTreeSet<TopicName> {
 }
 
 fn short_retentions(
-    mut topics: BTreeSet<TopicName>,
+    topics: BTreeSet<TopicName>,
     sees_topic: &dyn Fn(&str) -> bool,
 ) -> Option<NodeWarning> {
-    topics.retain(|name| sees_topic(name.as_str()));
-    if topics.is_empty() {
-        return None;
-    }
-
+    let topics = named_if_visible(topics, sees_topic)?;
     let problem = format!(
-        "the retention of {} is not longer than the local retention, so the archive keeps no more \
-         than the disks",
-        named("topic", topics)
+        "the retention of {topics} is not longer than the local retention, so the archive keeps no \
+         more than the disks"
     );
     let advice = "retention-time and retention-bytes also delete archived events: raise them, \
                   lower local-retention-time, or set archive=off";
     Some(warning(problem, advice))
+}
+
+/// Names the topics that the caller may see, if there are any.
+fn named_if_visible(
+    mut topics: BTreeSet<TopicName>,
+    sees_topic: &dyn Fn(&str) -> bool,
+) -> Option<String> {
+    topics.retain(|name| sees_topic(name.as_str()));
+    (!topics.is_empty()).then(|| named("topic", topics))
 }
 
 /// Whether retention deletes every record before a local limit releases it.
