@@ -19,7 +19,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quipu_client::{Client, ErrorCode, NewTopic};
+use quipu_insight::text;
 use quipu_types::Acks;
+use quipu_types::limits::BATCH_BYTES_MAX;
 use tokio::time::Instant;
 
 use crate::args::{BenchArgs, Format, Global};
@@ -28,6 +30,11 @@ use crate::{connect, output, start_point};
 use load::Load;
 use nodes::Counters;
 use outcome::{Outcome, Window};
+
+/// Each producer has its own connections, and a thread that keeps its schedule.
+const PRODUCERS_MAX: u32 = 1_000;
+/// The longest warm-up, measurement and drain.
+const PHASE_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
@@ -68,7 +75,7 @@ async fn report(
     for warning in summary::warnings(load, &outcome) {
         output::note(&format!("warning: {warning}"));
     }
-    Ok(())
+    outcome.check()
 }
 
 /// A failure is only a warning, because the result of the run is valid.
@@ -90,6 +97,8 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
     };
     let record_bytes = start_point::bytes(&args.record_bytes)?;
     let duration = start_point::duration(&args.duration)?;
+    let warmup = start_point::duration(&args.warmup)?;
+    let drain = start_point::duration(&args.drain)?;
     for (flag, is_zero) in [
         ("record-bytes", record_bytes == 0),
         ("duration", duration.is_zero()),
@@ -98,6 +107,17 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
     ] {
         if is_zero {
             return Err(Failure::usage(format!("--{flag} must be more than 0")));
+        }
+    }
+    for (flag, is_too_high, limit) in [
+        ("record-bytes", record_bytes > BATCH_BYTES_MAX, text::bytes(BATCH_BYTES_MAX as u64)),
+        ("producers", args.producers > PRODUCERS_MAX, PRODUCERS_MAX.to_string()),
+        ("warmup", warmup > PHASE_MAX, "30d".to_owned()),
+        ("duration", duration > PHASE_MAX, "30d".to_owned()),
+        ("drain", drain > PHASE_MAX, "30d".to_owned()),
+    ] {
+        if is_too_high {
+            return Err(Failure::usage(format!("--{flag} must be at most {limit}")));
         }
     }
 
@@ -109,8 +129,9 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
         batch_bytes: start_point::bytes(&args.batch_bytes)?,
         linger: args.linger.as_deref().map(start_point::duration).transpose()?,
         producers: args.producers,
-        warmup: start_point::duration(&args.warmup)?,
+        warmup,
         duration,
+        drain,
         header: args.end_to_end.then(reading::header_name),
     })
 }
@@ -232,6 +253,3 @@ fn flatten(prefix: &str, value: &serde_json::Value) -> Vec<String> {
         | serde_json::Value::Array(_) => line(&value.to_string()),
     }
 }
-
-/// How long deliveries may take after the last record was sent.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);

@@ -153,7 +153,8 @@ pub struct RangeArgs {
 #[derive(Debug, Args)]
 pub struct BenchArgs {
     /// Topic to use. Default: a new topic with a random name, which needs the permissions
-    /// create, publish and delete on `bench-*`.
+    /// create, publish and delete on `bench-*`, or on `quipu.bench-*` if a naming rule refuses
+    /// that name.
     #[arg(long)]
     pub topic: Option<String>,
     /// Partitions of the new topic.
@@ -186,6 +187,10 @@ pub struct BenchArgs {
     /// Duration of the measurement.
     #[arg(long, default_value = "30s")]
     pub duration: String,
+    /// How long to wait for the last records after the measurement. Those that are still not
+    /// acknowledged count as failed.
+    #[arg(long, default_value = "1m", value_name = "DURATION")]
+    pub drain: String,
     /// When an event counts as stored: leader or quorum.
     #[arg(long, default_value = "quorum")]
     pub acks: String,

@@ -25,11 +25,11 @@ impl<D: Future> Sent<D> {
 /// Passes each record's intended send time and result to `on_result`, as soon as the result exists.
 ///
 /// A partition acknowledges its records in order, so only its oldest record is awaited. That costs
-/// one wake-up per batch.
+/// one wake-up per batch. An error of `on_result` ends the wait.
 pub(super) async fn await_all<D: Future + Unpin>(
     mut receiver: mpsc::Receiver<Sent<D>>,
-    mut on_result: impl FnMut(Instant, D::Output),
-) {
+    mut on_result: impl FnMut(Instant, D::Output) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let mut oldest = FuturesUnordered::new();
     // The later records of each partition in `oldest`. The client's buffer bounds their number.
     let mut queues: BTreeMap<u32, VecDeque<Sent<D>>> = BTreeMap::new();
@@ -37,9 +37,9 @@ pub(super) async fn await_all<D: Future + Unpin>(
         tokio::select! {
             biased;
             Some((partition, intended, result)) = oldest.next() => {
-                on_result(intended, result);
+                on_result(intended, result)?;
                 let queue = queues.get_mut(&partition).expect("an awaited partition has a queue");
-                if let Some(sent) = pop_until_pending(queue, &mut on_result) {
+                if let Some(sent) = pop_until_pending(queue, &mut on_result)? {
                     oldest.push(Sent::complete(sent));
                 } else {
                     queues.remove(&partition);
@@ -52,7 +52,7 @@ pub(super) async fn await_all<D: Future + Unpin>(
                     oldest.push(Sent::complete(sent));
                 }
             },
-            else => return,
+            else => return Ok(()),
         }
     }
 }
@@ -60,13 +60,13 @@ pub(super) async fn await_all<D: Future + Unpin>(
 /// Reports the leading records that have a result, and returns the first record without one.
 fn pop_until_pending<D: Future + Unpin>(
     queue: &mut VecDeque<Sent<D>>,
-    on_result: &mut impl FnMut(Instant, D::Output),
-) -> Option<Sent<D>> {
-    loop {
-        let mut sent = queue.pop_front()?;
-        let Some(result) = (&mut sent.delivery).now_or_never() else { return Some(sent) };
-        on_result(sent.intended, result);
+    on_result: &mut impl FnMut(Instant, D::Output) -> anyhow::Result<()>,
+) -> anyhow::Result<Option<Sent<D>>> {
+    while let Some(mut sent) = queue.pop_front() {
+        let Some(result) = (&mut sent.delivery).now_or_never() else { return Ok(Some(sent)) };
+        on_result(sent.intended, result)?;
     }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -87,8 +87,10 @@ mod tests {
         });
         drop(sender);
         let results = RefCell::new(Vec::<&str>::new());
-        let mut awaiting =
-            Box::pin(await_all(receiver, |_, result| results.borrow_mut().push(result.unwrap())));
+        let mut awaiting = Box::pin(await_all(receiver, |_, result| {
+            results.borrow_mut().push(result?);
+            Ok(())
+        }));
         assert!(awaiting.as_mut().now_or_never().is_none());
 
         first.send("first").unwrap();

@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
-use quipu_client::{Client, Codec, Delivery, NewRecord, Producer};
+use hdrhistogram::Histogram;
+use quipu_client::{Client, Codec, Delivery, Error, NewRecord, Producer, Retry};
 use quipu_runtime::Rng;
 use quipu_types::Acks;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::DRAIN_TIMEOUT;
 use super::deliveries::{self, Sent};
 use super::nodes::{self, Counters};
 use super::outcome::{Outcome, Window, new_histogram};
 use super::reading::{Reading, header_value};
+use crate::exit::Failure;
 
 /// Maximum number of deliveries per producer that the counting task has not yet received. It is
 /// large, so that the task does not delay the producer.
@@ -27,6 +28,12 @@ const DELIVERIES_MAX: usize = 200_000;
 const SHORTEST_WAIT: Duration = Duration::from_micros(500);
 /// Number of distinct payloads, so that caching does not distort the result.
 const PAYLOADS: usize = 64;
+/// Large records have fewer payloads, which together stay within this size.
+const PAYLOADS_BYTES_MAX: usize = 16 << 20;
+/// The buffer of one producer, which is the client's default.
+const BUFFER_BYTES_MAX: usize = 32 << 20;
+/// Many producers divide this size among their buffers, because an overload fills all of them.
+const ALL_BUFFERS_BYTES: usize = 256 << 20;
 /// How long after the window a producer that is behind its schedule continues to send.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(1);
 /// Unsent records are counted in at most this many steps, because there can be billions.
@@ -48,12 +55,25 @@ pub(super) struct Load {
     pub(super) producers: u32,
     pub(super) warmup: Duration,
     pub(super) duration: Duration,
+    /// How long the last records may take after the measurement.
+    pub(super) drain: Duration,
     /// The header that carries each record's intended send time, if the records are read.
     pub(super) header: Option<String>,
 }
 
+impl Load {
+    /// The size of each producer's buffer.
+    fn buffer_bytes(&self) -> usize {
+        let share = ALL_BUFFERS_BYTES / self.producers as usize;
+        share.min(BUFFER_BYTES_MAX).max(2 * self.record_bytes)
+    }
+}
+
 /// Runs every producer. Also returns how much the counters at `metrics_addresses` grew during the
 /// measurement window, if they could be read. Adds each acknowledgement to `acked`.
+///
+/// # Errors
+/// As soon as the cluster refuses this kind of record. An outage is a result, and not an error.
 pub(super) async fn run(
     load: &Load,
     window: Window,
@@ -63,14 +83,14 @@ pub(super) async fn run(
     metrics_addresses: &[String],
     acked: &Arc<AtomicU64>,
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
+    let payloads = payloads(load);
     let mut producers = JoinSet::new();
-    for (index, client) in clients.into_iter().enumerate() {
-        let seed = u64::try_from(index)?;
+    for client in clients {
         producers.spawn(produce(
             load.clone(),
             client,
             topic.to_owned(),
-            seed,
+            payloads.clone(),
             window,
             Arc::clone(acked),
         ));
@@ -82,35 +102,44 @@ pub(super) async fn run(
         readers.spawn(reading.measure(new_histogram()?, window, has_published));
     }
 
-    tokio::time::sleep_until(window.start).await;
-    let counters_before = nodes::read_or_warn(metrics_addresses).await;
-    tokio::time::sleep_until(window.end).await;
-    let usage = match counters_before {
-        Some(before) => nodes::read_or_warn(metrics_addresses).await.map(|it| it.since(before)),
-        None => None,
+    let publishing = async {
+        let mut total = Outcome::new(window)?;
+        while let Some(outcome) = producers.join_next().await {
+            total.add(&outcome??)?;
+        }
+        anyhow::Ok(total)
     };
-
-    let mut total = Outcome::new(window)?;
-    while let Some(outcome) = producers.join_next().await {
-        total.add(&outcome??)?;
-    }
+    let counting = async { Ok(nodes::usage_during(window, metrics_addresses).await) };
+    let (mut total, usage) = tokio::try_join!(publishing, counting)?;
 
     // The send fails if there is no reader, or if it has failed, which is reported below.
     let _ = published.send(());
-    let read = tokio::time::timeout(DRAIN_TIMEOUT, readers.join_next()).await;
-    if let Some(latency_us) = read.context("read the remaining records")? {
-        let mut latency_us = latency_us??;
-        latency_us.add(&total.unsent_us)?;
-        total.end_to_end_us = Some(latency_us);
+    match wait_for_reader(&mut readers, load.drain).await {
+        Ok(Some(mut latency_us)) => {
+            latency_us.add(&total.unsent_us)?;
+            total.end_to_end_us = Some(latency_us);
+        }
+        Ok(None) => {}
+        Err(error) => total.read_error = Some(error),
     }
     Ok((total, usage))
+}
+
+/// The latencies of the reader, if there is one.
+async fn wait_for_reader(
+    readers: &mut JoinSet<anyhow::Result<Histogram<u64>>>,
+    drain: Duration,
+) -> anyhow::Result<Option<Histogram<u64>>> {
+    let joined = timeout(drain, readers.join_next()).await.ok();
+    let joined = joined.context("the reader did not reach the end of the topic within --drain")?;
+    joined.transpose()?.transpose()
 }
 
 async fn produce(
     load: Load,
     client: Client,
     topic: String,
-    seed: u64,
+    payloads: Vec<Bytes>,
     window: Window,
     acked: Arc<AtomicU64>,
 ) -> anyhow::Result<Outcome> {
@@ -121,36 +150,35 @@ async fn produce(
     let producer = builder
         .acks(load.acks)
         .batch_bytes(load.batch_bytes)
+        .buffer_bytes(load.buffer_bytes())
         // Payloads repeat, so automatic compression would store fewer bytes than are sent.
         .compression(if load.is_compressed { Codec::Lz4 } else { Codec::None })
         .idempotent(load.acks == Acks::Quorum)
-        .build()?;
-    let random_bytes = if load.is_compressed {
-        load.record_bytes * RANDOM_PERCENT / 100
-    } else {
-        load.record_bytes
-    };
-    let payloads = payloads(load.record_bytes, random_bytes, seed);
+        .build()
+        .map_err(|error| Failure::usage(format!("--batch-bytes or --linger: {error}")))?;
 
     let (sender, receiver) = mpsc::channel(DELIVERIES_MAX);
-    #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
-    let counting = tokio::spawn(count_deliveries(receiver, window, acked));
+    let mut counting = JoinSet::new();
+    counting.spawn(count_deliveries(receiver, window, acked));
 
-    let mut outcome = Outcome::new(window)?;
     let generator =
         Generator { producer: &producer, topic, payloads, header: load.header, window, sender };
-    if load.rate == 0 {
-        generator.send_unpaced().await?;
-    } else {
-        let schedule = Schedule { rate: load.rate, producers: load.producers };
-        generator.send_on_schedule(schedule, &mut outcome).await?;
-    }
+    let sending = async {
+        let mut outcome = Outcome::new(window)?;
+        if load.rate == 0 {
+            generator.send_unpaced().await?;
+        } else {
+            let schedule = Schedule { rate: load.rate, producers: load.producers };
+            generator.send_on_schedule(schedule, &mut outcome).await?;
+        }
+        // The result can be ignored, because each failure is counted when its delivery is awaited.
+        let _ = producer.close(load.drain).await;
+        anyhow::Ok(outcome)
+    };
+    let counted = async { counting.join_next().await.expect("the task was spawned")? };
 
-    // The result can be ignored, because each failure is counted when its delivery is awaited.
-    let _ = producer.flush().await;
-    let joined = tokio::time::timeout(DRAIN_TIMEOUT, counting).await.context("drain")?;
-    outcome.add(&joined??)?;
-    producer.close(crate::connect::CLOSE_TIMEOUT).await?;
+    let (mut outcome, deliveries) = tokio::try_join!(sending, counted)?;
+    outcome.add(&deliveries)?;
     Ok(outcome)
 }
 
@@ -167,15 +195,13 @@ struct Generator<'a> {
 impl Generator<'_> {
     /// Keeps the client's buffer full until the window ends.
     async fn send_unpaced(self) -> anyhow::Result<()> {
-        let mut number = 0;
-        loop {
-            let now = Instant::now();
-            if now >= self.window.end {
-                return Ok(());
+        let sending = async {
+            for number in 0..u64::MAX {
+                self.send(number, Instant::now()).await?;
             }
-            self.send(number, now).await?;
-            number += 1;
-        }
+            Ok(())
+        };
+        timeout_at(self.window.end, sending).await.unwrap_or(Ok(()))
     }
 
     /// Sends each record that is due before the window ends, or counts it as unsent.
@@ -187,35 +213,61 @@ impl Generator<'_> {
         let Window { run_start, end, .. } = self.window;
         let total = schedule.count_before(end - run_start)?;
         let mut alarm = schedule.alarm(run_start, end)?;
-        let mut due_count = 0;
-        for number in 0..total {
-            while number >= due_count {
-                alarm.changed().await.context("the thread that keeps the schedule has stopped")?;
-                due_count = *alarm.borrow_and_update();
+        let (mut due_count, mut sent_count) = (0, 0);
+        let sending = async {
+            while sent_count < total {
+                while sent_count >= due_count {
+                    alarm.changed().await.context("the thread of the schedule has stopped")?;
+                    due_count = *alarm.borrow_and_update();
+                }
+                let intended = run_start + schedule.send_time(sent_count)?;
+                self.send(sent_count, intended).await?;
+                outcome.record_sent(intended, Instant::now());
+                sent_count += 1;
             }
-            let intended = run_start + schedule.send_time(number)?;
-            self.send(number, intended).await?;
+            anyhow::Ok(())
+        };
+        timeout_at(end + CATCH_UP_GRACE, sending).await.unwrap_or(Ok(()))?;
 
-            let now = Instant::now();
-            outcome.record_sent(intended, now);
-            if now >= end + CATCH_UP_GRACE {
-                return schedule.count_unsent(number + 1, now, outcome);
+        schedule.count_unsent(sent_count, Instant::now(), outcome)
+    }
+
+    /// Waits until the producer accepts the record, however long the cluster is unavailable.
+    async fn send(&self, number: u64, intended: Instant) -> anyhow::Result<()> {
+        let delivery = loop {
+            match self.producer.enqueue(self.record(number, intended)?).await {
+                Ok(delivery) => break delivery,
+                Err(error) if error.is_unavailable() => tokio::task::yield_now().await,
+                Err(error) => return Err(refusal(error)),
             }
-        }
+        };
+
+        let sent = Sent { partition: delivery.partition(), intended, delivery };
+        // This fails only if the counting task has failed, and its error ends the run.
+        let _ = self.sender.send(sent).await;
         Ok(())
     }
 
-    async fn send(&self, number: u64, intended: Instant) -> anyhow::Result<()> {
-        let payload = self.payloads[usize::try_from(number)? % PAYLOADS].clone();
-        let mut record = NewRecord::new(self.topic.as_str(), payload);
-        if let Some(header) = &self.header {
-            record = record.header(header, header_value(intended - self.window.run_start)?);
-        }
-
-        let delivery = self.producer.enqueue(record).await?;
-        let sent = Sent { partition: delivery.partition(), intended, delivery };
-        self.sender.send(sent).await.context("the task that counts deliveries has stopped")
+    fn record(&self, number: u64, intended: Instant) -> anyhow::Result<NewRecord> {
+        let payload = self.payloads[usize::try_from(number)? % self.payloads.len()].clone();
+        let record = NewRecord::new(self.topic.as_str(), payload);
+        Ok(match &self.header {
+            Some(header) => record.header(header, header_value(intended - self.window.run_start)?),
+            None => record,
+        })
     }
+}
+
+/// The error of a run whose records cannot be published at all.
+fn refusal(error: Error) -> anyhow::Error {
+    let Error::TooLarge(record) = &error else {
+        return anyhow::Error::new(error).context("the records of the run are refused");
+    };
+    Failure::usage(format!(
+        "a record needs {} bytes with its framing, but the limit is {} ({}): lower --record-bytes, \
+         or use --topic with a topic that has a higher limit",
+        record.actual, record.limit, record.limited_by
+    ))
 }
 
 /// Evenly spaced send times: each producer has its share of the rate.
@@ -290,6 +342,7 @@ impl Schedule {
     }
 }
 
+/// Fails if a record is refused for good before any was acknowledged, because all would be.
 async fn count_deliveries(
     receiver: mpsc::Receiver<Sent<Delivery>>,
     window: Window,
@@ -297,17 +350,26 @@ async fn count_deliveries(
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(window)?;
     deliveries::await_all(receiver, |intended, result| {
-        outcome.record_result(intended, Instant::now(), result.is_ok());
-        acked.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
+        let acked_before = acked.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
+        if let Err(error) = &result
+            && error.retry() == Retry::Never
+            && acked_before == 0
+        {
+            return Err(refusal(error.clone()));
+        }
+        outcome.record_result(intended, Instant::now(), result.err());
+        Ok(())
     })
-    .await;
+    .await?;
     Ok(outcome)
 }
 
-/// Records of `bytes` that begin with `random_bytes` of random data and are padded with spaces.
-fn payloads(bytes: usize, random_bytes: usize, seed: u64) -> Vec<Bytes> {
-    let mut rng = Rng::seeded(seed);
-    (0..PAYLOADS)
+/// Records of random data. Those that are to be compressed are padded with spaces.
+fn payloads(load: &Load) -> Vec<Bytes> {
+    let bytes = load.record_bytes;
+    let random_bytes = if load.is_compressed { bytes * RANDOM_PERCENT / 100 } else { bytes };
+    let mut rng = Rng::seeded(0);
+    (0..(PAYLOADS_BYTES_MAX / bytes).clamp(1, PAYLOADS))
         .map(|_| {
             let mut payload = BytesMut::with_capacity(bytes + 8);
             while payload.len() < random_bytes {

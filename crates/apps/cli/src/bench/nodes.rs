@@ -1,12 +1,18 @@
 //! The nodes' resource usage according to their metrics: CPU time, flushes and bundles.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::{sleep_until, timeout};
 
+use super::outcome::Window;
 use crate::output;
+
+/// How long a node may take to send its metrics.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sums over all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +27,7 @@ pub(super) struct Counters {
 
 impl Counters {
     /// The increase since `before`.
-    pub(super) fn since(self, before: Self) -> Self {
+    fn since(self, before: Self) -> Self {
         Self {
             nodes: self.nodes,
             cpu_ms: self.cpu_ms - before.cpu_ms,
@@ -69,8 +75,16 @@ pub(super) fn addresses(given: Option<&str>) -> anyhow::Result<Vec<String>> {
     Ok(nodes.iter().filter_map(|node| node["metrics"].as_str().map(str::to_owned)).collect())
 }
 
+/// How much the counters grow during the window.
+pub(super) async fn usage_during(window: Window, addresses: &[String]) -> Option<Counters> {
+    sleep_until(window.start).await;
+    let before = read_or_warn(addresses).await?;
+    sleep_until(window.end).await;
+    Some(read_or_warn(addresses).await?.since(before))
+}
+
 /// Reads every node's counters, if there are addresses. A node that is down does not fail the run.
-pub(super) async fn read_or_warn(addresses: &[String]) -> Option<Counters> {
+async fn read_or_warn(addresses: &[String]) -> Option<Counters> {
     if addresses.is_empty() {
         return None;
     }
@@ -95,8 +109,8 @@ async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     };
 
     for address in addresses {
-        let page =
-            fetch_metrics(address).await.with_context(|| format!("read metrics of {address}"))?;
+        let fetching = async { timeout(FETCH_TIMEOUT, fetch_metrics(address)).await? };
+        let page = fetching.await.with_context(|| format!("read metrics of {address}"))?;
         total.cpu_ms += sum(&page, "process_cpu_seconds_total") * 1_000.0;
         total.flushes += sum(&page, "quipu_journal_flushes_total");
         total.journal_bytes += sum(&page, "quipu_journal_bytes_total");

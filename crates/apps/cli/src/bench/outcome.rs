@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hdrhistogram::Histogram;
+use indicatif::HumanCount;
+use quipu_client::Error;
 use tokio::time::Instant;
 
 /// The highest latency that is recorded, in µs: one day. Under overload, latencies grow with the
@@ -44,6 +46,8 @@ pub(super) struct Outcome {
     pub(super) acked: u64,
     /// The records that failed after the warm-up.
     pub(super) failed: u64,
+    /// Why one of them failed.
+    pub(super) publish_error: Option<Error>,
     /// The latency of every record that was due in the window, however late its result arrived.
     /// A failed or unsent record counts with the time that it waited, which is a lower bound.
     pub(super) latency_us: Histogram<u64>,
@@ -53,6 +57,8 @@ pub(super) struct Outcome {
     pub(super) unsent_us: Histogram<u64>,
     /// The time until a reader had each record, if the records were read. It includes `unsent_us`.
     pub(super) end_to_end_us: Option<Histogram<u64>>,
+    /// Why the records could not be read.
+    pub(super) read_error: Option<anyhow::Error>,
 }
 
 impl Outcome {
@@ -61,10 +67,12 @@ impl Outcome {
             window,
             acked: 0,
             failed: 0,
+            publish_error: None,
             latency_us: new_histogram()?,
             lag_us: new_histogram()?,
             unsent_us: new_histogram()?,
             end_to_end_us: None,
+            read_error: None,
         })
     }
 
@@ -91,11 +99,14 @@ impl Outcome {
         }
     }
 
-    pub(super) fn record_result(&mut self, intended: Instant, now: Instant, is_acked: bool) {
-        if is_acked {
-            self.acked += u64::from(self.window.contains(now));
-        } else {
-            self.failed += u64::from(now >= self.window.start);
+    pub(super) fn record_result(&mut self, intended: Instant, now: Instant, error: Option<Error>) {
+        match error {
+            None => self.acked += u64::from(self.window.contains(now)),
+            Some(_) if now < self.window.start => {}
+            Some(error) => {
+                self.failed += 1;
+                self.publish_error.get_or_insert(error);
+            }
         }
         if self.window.contains(intended) {
             self.latency_us.saturating_record(micros(now - intended));
@@ -108,10 +119,20 @@ impl Outcome {
         }
     }
 
+    /// Fails if a record failed, or if the records could not be read.
+    pub(super) fn check(self) -> anyhow::Result<()> {
+        if let Some(error) = self.publish_error {
+            return Err(error)
+                .context(format!("{} of the records failed", HumanCount(self.failed)));
+        }
+        self.read_error.map_or(Ok(()), Err).context("the result has no end-to-end latency")
+    }
+
     /// Adds the results of a producer.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.acked += other.acked;
         self.failed += other.failed;
+        self.publish_error = self.publish_error.take().or_else(|| other.publish_error.clone());
         self.latency_us.add(&other.latency_us)?;
         self.lag_us.add(&other.lag_us)?;
         self.unsent_us.add(&other.unsent_us)?;
@@ -145,8 +166,8 @@ mod tests {
     fn a_record_that_was_due_in_the_window_counts_however_late_its_result_arrives() {
         let window = Window::new(Instant::now(), SECOND, SECOND);
         let mut outcome = Outcome::new(window).unwrap();
-        outcome.record_result(window.start, window.end + SECOND, true);
-        outcome.record_result(window.start, window.end + SECOND, false);
+        outcome.record_result(window.start, window.end + SECOND, None);
+        outcome.record_result(window.start, window.end + SECOND, Some(Error::Closed));
         assert_eq!((outcome.due(), outcome.acked, outcome.failed), (2, 0, 1));
         assert_eq!(outcome.latency_us.count_at(2_000_000), 2);
     }
@@ -155,8 +176,8 @@ mod tests {
     fn a_record_of_the_warm_up_counts_only_for_the_throughput() {
         let window = Window::new(Instant::now(), SECOND, SECOND);
         let mut outcome = Outcome::new(window).unwrap();
-        outcome.record_result(window.run_start, window.run_start, true);
-        outcome.record_result(window.run_start, window.start, true);
+        outcome.record_result(window.run_start, window.run_start, None);
+        outcome.record_result(window.run_start, window.start, None);
         assert_eq!((outcome.due(), outcome.acked), (0, 1));
     }
 
@@ -167,8 +188,8 @@ mod tests {
             [(990, 10, 0, true), (4, 1, 0, true), (970, 30, 0, false), (999, 0, 1, false)]
         {
             let mut outcome = Outcome::new(window).unwrap();
-            (0..in_time).for_each(|_| outcome.record_result(window.start, window.start, true));
-            (0..late).for_each(|_| outcome.record_result(window.start, window.end, true));
+            (0..in_time).for_each(|_| outcome.record_result(window.start, window.start, None));
+            (0..late).for_each(|_| outcome.record_result(window.start, window.end, None));
             outcome.record_unsent(unsent, SECOND);
             assert_eq!(outcome.has_kept_up(1), expected, "{in_time} {late} {unsent}");
         }

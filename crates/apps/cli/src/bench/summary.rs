@@ -151,6 +151,7 @@ mod tests {
             producers: 1,
             warmup: Duration::ZERO,
             duration: Duration::from_secs(1),
+            drain: Duration::ZERO,
             header: None,
         };
         let window = Window::new(Instant::now(), load.warmup, load.duration);
