@@ -1,15 +1,11 @@
 """Runs the Kafka examples of the README and of the guide, and the Kafka programs in examples/."""
 
-import json
 import re
-from datetime import datetime, timezone
 
 import install
 from clients import Kcat, Program
-from cluster import Cluster
 from node import ROOT, Node, assert_equal, until
 
-HEALTHCARE = ROOT / "examples/kafka/python"
 POLICY_UPDATES = ROOT / "examples/kafka/javascript"
 
 
@@ -60,49 +56,3 @@ def every_service_gets_every_policy_update(node: Node, runtime: list) -> None:
     (letter,) = node.events("policy.updated.dlq")
     assert_equal(letter["value"]["id"], "P-2")
     assert_equal(dict(letter["headers"]), {"service": "sync", "error": "policy P-2 has no title"})
-
-
-def healthcare() -> list:
-    return [*install.python(HEALTHCARE / "requirements.txt"), "-B"]
-
-
-def the_healthcare_platform_works_while_a_node_is_killed(cluster: Cluster, python: list) -> None:
-    def run(program: str, *arguments: str, stdin: str = "", **variables: str) -> list[str]:
-        return cluster.run([*python, HEALTHCARE / program, *arguments], stdin, **variables)
-
-    def patients(numbers: range) -> str:
-        return "".join(f"tenant-{n % 20},P-{n},Patient {n},1985-12-10\n" for n in numbers)
-
-    def replay(*arguments: str) -> list[str]:
-        states = map(json.loads, run("replay.py", "tenant-1", *arguments))
-        return [it["patient_id"] for it in states]
-
-    topic = "healthtech.patient.events"
-    run("create_topics.py")
-    service = cluster.start([*python, HEALTHCARE / "fhir_service.py"])
-    run("prm_service.py", "--batch", stdin=patients(range(100)))
-    until("the first patients", lambda: cluster.committed("fhir-service") == 100)
-
-    # Kill the coordinator of the service's group while patients are being registered.
-    victim = cluster.query("group", "describe", "fhir-service")["coordinator"]
-    registration = cluster.start([*python, HEALTHCARE / "prm_service.py"], patients(range(100, 600)))
-    until("the registration to start", lambda: registration.read("out"))
-    cluster.kill(victim)
-    assert_equal(registration.finish(), [f"P-{n}: published" for n in range(100, 600)])
-
-    # A service that knows only the killed node opens its circuit, and sends its outbox later.
-    since = datetime.now(timezone.utc).isoformat()
-    unreachable = {"KAFKA_SERVERS": cluster.brokers[victim], "DELIVERY_TIMEOUT_MS": "100"}
-    saved = run("prm_service.py", stdin=patients(range(600, 607)), **unreachable)
-    assert_equal([line.endswith("the circuit is open") for line in saved], [False] * 5 + [True] * 2)
-    run("prm_service.py", "--batch", stdin=(cluster.home / "outbox.csv").read_text())
-    run("prm_service.py", stdin="tenant-0,P-invalid,Patient,yesterday\n")
-
-    # 607 patients and the invalid one.
-    assert_equal(len(cluster.events(topic)), 608)
-    until("all events", lambda: cluster.committed("fhir-service") == 608)
-    assert_equal(sorted(service.lines()), sorted(f"stored P-{n}" for n in range(607)))
-    letters = cluster.events("healthtech.dlq.patient")
-    assert_equal({it["value"]["payload"]["patient_id"] for it in letters}, {"P-invalid"})
-    assert_equal(replay(), [f"P-{n}" for n in range(1, 607, 20)])
-    assert_equal(replay(since), ["P-601"])

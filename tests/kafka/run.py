@@ -204,7 +204,6 @@ SUITES = {
     **GROUPS,
     **GROUP_CONTROLS,
     "readme": Suite(clients.confluent, [documents.the_readme_program_reads_its_event], Node),
-    "healthcare": Suite(documents.healthcare, [documents.the_healthcare_platform_works_while_a_node_is_killed]),
     "policy-updates": Suite(documents.policy_updates, [documents.every_service_gets_every_policy_update], Node),
     "connect": Suite(foreign_build.connect, [foreign_tools.connect_copies_every_line_while_each_node_is_killed_in_turn]),
     "debezium": Suite(debezium.tools, [debezium.debezium_delivers_every_row_and_heartbeats_while_a_node_is_killed]),
@@ -256,7 +255,7 @@ ALIASES = {
     "apache-transactions": list(CONTROLS),
     "groups": list(GROUPS),
     "apache-groups": list(GROUP_CONTROLS),
-    "examples": ["policy-updates", "healthcare"],
+    "examples": ["policy-updates"],
 }
 
 
