@@ -1,4 +1,4 @@
-//! Checks that every link between documents points to an existing file and heading.
+//! Checks that every link between documents points to an existing file, heading and function.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,6 +23,8 @@ pub(crate) struct Link {
     pub(crate) path: String,
     /// The heading that the link names, if any.
     pub(crate) heading: Option<String>,
+    /// The link's text, if that is code with the form of a function's name.
+    function: Option<String>,
 }
 
 /// Appends one message to `breaches` for each problem found.
@@ -64,9 +66,20 @@ fn broken(pages: &BTreeMap<PathBuf, String>, from: &Path, link: &Link) -> Option
     if !run::root().join(&to).exists() {
         return Some(format!("the link to {} points to a file that does not exist", link.path));
     }
+    if let Some(function) = &link.function
+        && to.extension().is_some_and(|it| it == "rs" || it == "py")
+        && !defines(&to, function)
+    {
+        return Some(format!("{} has no function {function}", to.display()));
+    }
     let heading = link.heading.as_ref()?;
     let known = pages.get(&to).is_some_and(|text| headings(text).contains(heading));
     (!known).then(|| format!("{} has no heading #{heading}", to.display()))
+}
+
+fn defines(file: &Path, function: &str) -> bool {
+    let source = std::fs::read_to_string(run::root().join(file)).unwrap_or_default();
+    ["fn", "def"].iter().any(|keyword| source.contains(&format!("{keyword} {function}(")))
 }
 
 /// Lists the project's Markdown files, by path relative to the root of the checkout.
@@ -137,9 +150,17 @@ fn of_line(line: &str, offset: usize) -> Vec<Link> {
             Some((path, heading)) => (path, Some(heading.to_owned())),
             None => (&rest[..end], None),
         };
-        found.push(Link { range: start..start + end, path: path.to_owned(), heading });
+        let function = function_at_end(&line[..at]);
+        found.push(Link { range: start..start + end, path: path.to_owned(), heading, function });
     }
     found
+}
+
+/// The name at the end of a line that stops after the text of a link.
+fn function_at_end(line: &str) -> Option<String> {
+    let (_, code) = line.strip_suffix('`')?.rsplit_once("[`")?;
+    let is_name = code.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_'));
+    (is_name && code.contains('_')).then(|| code.to_owned())
 }
 
 /// Returns the anchors of a document's headings.
@@ -179,5 +200,16 @@ mod tests {
         let pages = BTreeMap::from([(page.clone(), text.clone())]);
         let said = |at: usize| broken(&pages, &page, &links(&text)[at]);
         assert!(said(2).is_some_and(|why| why.contains("does not exist")));
+    }
+
+    #[test]
+    fn a_link_that_names_a_function_needs_it_in_its_file() {
+        for (text, is_broken) in
+            [("`function_at_end`", false), ("`function_at`", true), ("`links.rs`", false)]
+        {
+            let link = &links(&format!("[{text}](xtask/src/links.rs)"))[0];
+            let why = broken(&BTreeMap::new(), Path::new("README.md"), link);
+            assert_eq!(why.is_some(), is_broken, "{text}: {why:?}");
+        }
     }
 }
