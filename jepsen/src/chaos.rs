@@ -105,9 +105,6 @@ pub async fn run(options: &Options) -> Result<Outcome> {
         bail!("{} already exists: delete it, or use another seed", dir.display());
     }
     let state = initial_state(options);
-    if options.tls && state.has_transactions() {
-        bail!("the clients of --begin transactions use plain text: omit --tls");
-    }
     let patience = patience_for(&options.kinds);
     let is_mixed = !options.kinds.iter().all(|kind| kind.is_slowness());
     if patience == Patience::Patient && is_mixed {
@@ -128,9 +125,8 @@ pub async fn run(options: &Options) -> Result<Outcome> {
         Patience::Usual => Limits { transactions_min, ..limits(options, &plan) },
         Patience::Patient => patient_limits(&plan, &state),
     };
-    let kafka_commits_min = if options.tls { 0 } else { KAFKA_COMMITS_MIN };
     let cold_reads_min = if state.has_archive() { COLD_READS_MIN } else { 0 };
-    let limits = Limits { kafka_commits_min, cold_reads_min, ..limits };
+    let limits = Limits { kafka_commits_min: KAFKA_COMMITS_MIN, cold_reads_min, ..limits };
     let start = Start { limits: limits.clone(), ..Start::named(&name(options)) };
     let (recorder, recording) = Recorder::create(&history, start)?;
     let lab = options.lab.clone();

@@ -185,7 +185,6 @@ impl Cluster {
         let certificates = Certificates::create(dir, hosts.collect())?;
         for node in &mut self.nodes {
             node.security = certificates.settings(node.id);
-            node.has_kafka = false;
         }
         self.certificates = Some(certificates);
         Ok(())
@@ -257,10 +256,9 @@ impl Cluster {
     /// Exchanges the client address of every node with its spare address, which the workload does
     /// not know. The Kafka port is closed until the next exchange. No node may be running.
     pub(crate) fn change_client_addresses(&mut self) {
-        let has_kafka = self.has_kafka();
         for node in &mut self.nodes {
             std::mem::swap(&mut node.ports.client, &mut node.ports.other_peer);
-            node.has_kafka = has_kafka && !node.has_kafka;
+            node.has_kafka = !node.has_kafka;
         }
     }
 
@@ -287,16 +285,6 @@ impl Cluster {
         self.nodes.iter().map(|node| (node.id(), node.ports.client)).collect()
     }
 
-    /// Whether the run uses the Kafka port. The suite's clients for it have no TLS.
-    pub(crate) const fn has_kafka(&self) -> bool {
-        self.certificates.is_none()
-    }
-
-    /// The Kafka address of each node.
-    pub(crate) fn kafka_addresses(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().map(|node| node.ports.kafka).collect()
-    }
-
     /// How to connect with all rights.
     pub(crate) fn operator(&self) -> Servers {
         self.servers(self.nodes.iter(), OPERATOR)
@@ -308,10 +296,13 @@ impl Cluster {
     }
 
     fn servers<'a>(&self, nodes: impl Iterator<Item = &'a Node>, user: &str) -> Servers {
-        let all: Vec<String> = nodes.map(|node| node.ports.client.to_string()).collect();
+        let ports: Vec<Ports> = nodes.map(Node::ports).collect();
+        let all: Vec<String> = ports.iter().map(|it| it.client.to_string()).collect();
+        let kafka = ports.iter().map(|it| it.kafka).collect();
         let user = self.certificates.as_ref().map(|certificates| certificates.user(user));
         let scheme = if user.is_some() { "quipus" } else { "quipu" };
-        Servers { url: format!("{scheme}://{}", all.join(",")), user, patience: self.patience }
+        let url = format!("{scheme}://{}", all.join(","));
+        Servers { url, kafka, user, patience: self.patience }
     }
 
     /// Kills all processes and deletes their data. Logs are kept.

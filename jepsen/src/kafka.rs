@@ -14,6 +14,7 @@ use quipu_testkit::{KafkaConnection, TransactionRequest};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::Servers;
 use crate::history::{CommittedRead, Partition};
 use crate::patience::{Patience, Seconds};
 
@@ -68,7 +69,7 @@ pub(crate) enum Route {
 
 #[derive(Debug)]
 pub(crate) struct Kafka {
-    nodes: Vec<SocketAddr>,
+    servers: Servers,
     pub(crate) patience: Patience,
     /// Whether the first attempt of the last call failed.
     pub(crate) has_retried: bool,
@@ -81,11 +82,11 @@ pub(crate) struct Kafka {
 }
 
 impl Kafka {
-    pub(crate) fn new(nodes: &[SocketAddr], patience: Patience) -> Self {
+    pub(crate) fn new(servers: &Servers) -> Self {
         let (connections, cursors) = Default::default();
         Self {
-            nodes: nodes.to_vec(),
-            patience,
+            servers: servers.clone(),
+            patience: servers.patience,
             has_retried: false,
             has_stray_copy: false,
             connections,
@@ -238,13 +239,13 @@ impl Kafka {
         if let Some(connection) = self.connections.remove(route) {
             return Ok(connection);
         }
-        let any = usize::try_from(self.rng.below(self.nodes.len() as u64))?;
-        let mut any = KafkaConnection::connect(self.nodes[any]).await?;
+        let any = usize::try_from(self.rng.below(self.servers.kafka.len() as u64))?;
+        let mut any = self.servers.connect_kafka(self.servers.kafka[any]).await?;
         let address = match route {
             Route::Coordinator(key) => any.coordinator(key).await?.1,
             Route::Leader(place) => leader(&mut any, *place).await?,
         };
-        KafkaConnection::connect(address).await
+        self.servers.connect_kafka(address).await
     }
 }
 

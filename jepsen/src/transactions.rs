@@ -4,7 +4,6 @@
 mod copier;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -13,7 +12,7 @@ use quipu_runtime::Rng;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Servers};
 use crate::history::{CommittedRead, Event, Note, Recorder, ServiceSeen, Session};
 use crate::kafka::{Kafka, Place};
 use crate::patience::Patience;
@@ -43,22 +42,18 @@ pub(crate) async fn create(client: &Client) -> Result<()> {
 #[derive(Debug)]
 pub(crate) struct Transactions {
     tasks: JoinSet<Infallible>,
-    nodes: Vec<SocketAddr>,
-    patience: Patience,
+    servers: Servers,
     session: Session,
 }
 
 impl Transactions {
     pub(crate) fn start(recorder: &Recorder, cluster: &Cluster) -> Self {
-        let (mut tasks, nodes) = (JoinSet::new(), cluster.kafka_addresses());
-        let patience = cluster.patience();
+        let (mut tasks, servers) = (JoinSet::new(), cluster.operator());
         for index in 0..COPIERS {
-            tasks.spawn(
-                Copier::new(index, Kafka::new(&nodes, patience), recorder.session(None)).run(),
-            );
+            tasks.spawn(Copier::new(index, Kafka::new(&servers), recorder.session(None)).run());
         }
-        tasks.spawn(read(Kafka::new(&nodes, patience), recorder.session(None)));
-        Self { tasks, nodes, patience, session: recorder.session(None) }
+        tasks.spawn(read(Kafka::new(&servers), recorder.session(None)));
+        Self { tasks, servers, session: recorder.session(None) }
     }
 
     /// Stops the copiers in the middle of their transactions, which the cluster must then end.
@@ -67,10 +62,10 @@ impl Transactions {
         while let Some(Err(ended)) = self.tasks.join_next().await {
             ensure!(ended.is_cancelled(), "a client of the Kafka port failed: {ended}");
         }
-        if self.patience == Patience::Patient {
+        if self.servers.patience == Patience::Patient {
             // The open transactions would time out only after minutes, so new instances abort them.
             for index in 0..COPIERS {
-                let kafka = Kafka::new(&self.nodes, self.patience);
+                let kafka = Kafka::new(&self.servers);
                 Copier::new(index, kafka, self.session.clone()).init(false).await?;
             }
         }
@@ -79,7 +74,7 @@ impl Transactions {
 
     /// Reads each partition and the group's position in it, after [`Self::stop`].
     pub(crate) async fn finish(self) -> Result<()> {
-        let mut kafka = Kafka::new(&self.nodes, self.patience);
+        let mut kafka = Kafka::new(&self.servers);
         let deadline = Instant::now() + END_WAIT;
         for place in places() {
             let end = kafka.end(place).await?;

@@ -59,7 +59,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const FETCHERS: &[Rewind] = &[Rewind::Short, Rewind::Short];
 /// The same if the topics are archived.
 const ARCHIVE_FETCHERS: &[Rewind] = &[Rewind::Short, Rewind::Anywhere, Rewind::Never];
-/// Number of members in the consumer group. One uses the Kafka port, if that is open.
+/// Number of members in the consumer group. One uses the Kafka port.
 const MEMBERS: u64 = 3;
 
 /// The topics of the load.
@@ -129,12 +129,11 @@ impl Workload {
             recorder: recorder.clone(),
             stop: stopped,
             grants: Arc::default(),
-            kafka_nodes: cluster.kafka_addresses(),
+            kafka_servers: cluster.operator(),
             kafka_commits: load.kafka_commits.clone(),
         };
         for number in 0..MEMBERS {
-            let is_kafka = number == 0 && cluster.has_kafka();
-            let protocol = if is_kafka { Protocol::Kafka } else { Protocol::Native };
+            let protocol = if number == 0 { Protocol::Kafka } else { Protocol::Native };
             let seed = seed.wrapping_mul(MEMBERS).wrapping_add(number);
             load.members.push(env.spawn_member_slot(protocol, seed)?);
         }

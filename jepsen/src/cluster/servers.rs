@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quipu_client::{Client, Security};
+use quipu_testkit::KafkaConnection;
 use quipu_tls::{ClientTls, Connector};
 use tonic::transport::{Channel, Endpoint};
 
@@ -18,10 +19,12 @@ const REQUEST_WAIT: Seconds = Seconds { usual: 10, patient: 30 };
 /// Timeout for a bare channel to connect.
 const CONNECT_WAIT: Duration = Duration::from_secs(1);
 
-/// The URL of a cluster and, with TLS, the files of one user.
+/// The addresses of a cluster and, with TLS, the files of one user.
 #[derive(Clone, Debug)]
 pub(crate) struct Servers {
     pub(crate) url: String,
+    /// The Kafka address of each node.
+    pub(crate) kafka: Vec<SocketAddr>,
     pub(super) user: Option<Bundle>,
     pub(crate) patience: Patience,
 }
@@ -37,6 +40,13 @@ impl Servers {
             .request_timeout(REQUEST_WAIT.with(self.patience))
             .metadata_refresh(Duration::from_secs(2));
         Ok(client.connect().await?)
+    }
+
+    /// Connects to a Kafka port. It reads the user's files each time, because faults replace them.
+    pub(crate) async fn connect_kafka(&self, address: SocketAddr) -> Result<KafkaConnection> {
+        let Some(user) = &self.user else { return KafkaConnection::connect(address).await };
+        let tls = ClientTls::load(user.files())?;
+        Box::pin(KafkaConnection::connect_tls(address, &tls)).await
     }
 
     pub(crate) fn security(&self) -> Security {

@@ -56,7 +56,7 @@ impl KafkaMember {
         Self {
             state: GroupMember::new(GROUP, &recorded.by().member, &[EVENTS.name]),
             recorded,
-            kafka: Kafka::new(&env.kafka_nodes, env.servers.patience),
+            kafka: Kafka::new(&env.kafka_servers),
             cursors: VecDeque::new(),
             has_news: true,
             renewed: Instant::now(),

@@ -4,7 +4,6 @@
 //! all its tasks, so the member sends no leave request and its heartbeats simply stop.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -62,7 +61,8 @@ pub(super) struct MemberEnv {
     pub(super) stop: watch::Receiver<bool>,
     /// Counts grants.
     pub(super) grants: Arc<AtomicU64>,
-    pub(super) kafka_nodes: Vec<SocketAddr>,
+    /// How Kafka members connect.
+    pub(super) kafka_servers: Servers,
     /// Counts the acknowledged commits of Kafka members.
     pub(super) kafka_commits: Arc<AtomicU64>,
 }

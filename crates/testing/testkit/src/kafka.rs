@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quipu_kafka_wire::ApiRequest;
 use quipu_kafka_wire::api::ApiVersionsRequest;
+use quipu_tls::{ClientTls, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ const WAIT: Duration = Duration::from_secs(60);
 /// A connection to the Kafka port. It checks that responses arrive in the order of their requests.
 #[derive(Debug)]
 pub struct KafkaConnection {
-    socket: TcpStream,
+    socket: Stream<TcpStream>,
     /// The correlation id of the next request.
     next_id: i32,
 }
@@ -33,8 +34,17 @@ impl KafkaConnection {
     /// # Errors
     /// If the connection is refused.
     pub async fn connect(address: SocketAddr) -> Result<Self> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
+        Ok(Self { socket: Stream::plain(tcp(address).await?), next_id: 0 })
+    }
+
+    /// Connects to a Kafka port with TLS.
+    ///
+    /// # Errors
+    /// If the connection is refused, or the handshake fails.
+    pub async fn connect_tls(address: SocketAddr, tls: &ClientTls) -> Result<Self> {
+        let host = address.ip().to_string();
+        let socket = tcp(address).await?;
+        let socket = Box::pin(tls.connect(socket, &host)).await?;
         Ok(Self { socket, next_id: 0 })
     }
 
@@ -88,7 +98,8 @@ impl KafkaConnection {
     /// # Errors
     /// If the connection is closed.
     pub async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        Ok(self.socket.write_all(bytes).await?)
+        self.socket.write_all(bytes).await?;
+        Ok(self.socket.flush().await?)
     }
 
     /// Closes the sending direction.
@@ -121,4 +132,10 @@ impl KafkaConnection {
             Err(_) => bail!("the connection is still open after {WAIT:?}"),
         }
     }
+}
+
+async fn tcp(address: SocketAddr) -> Result<TcpStream> {
+    let socket = TcpStream::connect(address).await?;
+    socket.set_nodelay(true)?;
+    Ok(socket)
 }
