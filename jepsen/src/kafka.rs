@@ -25,6 +25,8 @@ pub(crate) const ATTEMPT_WAIT: Seconds = Seconds { usual: 2, patient: 30 };
 const RETRY_WAIT: Seconds = Seconds { usual: 15, patient: 120 };
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const FETCH_BYTES: i32 = 16 << 10;
+const READ_UNCOMMITTED: i8 = 0;
+const READ_COMMITTED: i8 = 1;
 /// Errors after which a request is repeated on the same connection.
 const BUSY: [KafkaError; 2] =
     [KafkaError::ConcurrentTransactions, KafkaError::CoordinatorLoadInProgress];
@@ -145,10 +147,20 @@ impl Kafka {
 
     /// The high watermark, which open transactions do not limit.
     pub(crate) async fn end(&mut self, place: Place) -> Result<u64> {
+        self.latest(place, READ_UNCOMMITTED).await
+    }
+
+    /// The last stable offset, at which the first open transaction starts.
+    pub(crate) async fn stable_end(&mut self, place: Place) -> Result<u64> {
+        self.latest(place, READ_COMMITTED).await
+    }
+
+    async fn latest(&mut self, place: Place, isolation_level: i8) -> Result<u64> {
         let (partition_index, timestamp) = (place.index, -1);
         let latest = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
         let topics = vec![ListOffsetsTopic { name: place.topic.into(), partitions: vec![latest] }];
-        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+        let request =
+            ListOffsetsRequest { replica_id: -1, isolation_level, topics, ..Default::default() };
         let offset = |mut response: ListOffsetsResponse| {
             let found = response.topics.pop()?.partitions.pop()?;
             Some((found.error_code, found.offset))
@@ -180,8 +192,11 @@ impl Kafka {
             ..Default::default()
         }];
         let topic = FetchTopic { topic: place.topic.to_owned(), partitions, ..Default::default() };
-        let request =
-            FetchRequest { isolation_level: 1, topics: vec![topic], ..Default::default() };
+        let request = FetchRequest {
+            isolation_level: READ_COMMITTED,
+            topics: vec![topic],
+            ..Default::default()
+        };
         let records = |mut response: FetchResponse| {
             let found = response.responses.pop()?.partitions.pop()?;
             Some((found.error_code, found.records.0.concat()))

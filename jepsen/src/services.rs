@@ -56,8 +56,8 @@ const ASK_WAIT: Duration = Duration::from_secs(1);
 const STOP_WAIT: Duration = Duration::from_secs(60);
 /// How long the last events may take to be handled.
 const HANDLE_WAIT: Seconds = Seconds { usual: 60, patient: 120 };
-/// Maximum number of starts of one process.
-const LIVES_MAX: u64 = 1_000;
+/// Maximum number of starts of one process. It allows one start per [`RESTART`] for over two hours.
+const LIVES_MAX: u64 = 10_000;
 
 /// A usage pattern of a service.
 #[derive(Clone, Copy, Debug)]

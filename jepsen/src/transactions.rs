@@ -30,6 +30,8 @@ const PACE: Duration = Duration::from_millis(50);
 /// How long transactions may stay open after their clients have stopped. It exceeds their timeout
 /// plus the time that the check for orphans needs.
 const END_WAIT: Duration = Duration::from_secs(60);
+/// How long a node may take to load records from a healthy bucket.
+const LOAD_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn create(client: &Client) -> Result<()> {
     for (name, partitions) in [ORIGINALS, COPIES] {
@@ -78,18 +80,7 @@ impl Transactions {
         let deadline = Instant::now() + END_WAIT;
         for place in places() {
             let end = kafka.end(place).await?;
-            let mut read = kafka.read(place, 0).await?;
-            while read.next < end {
-                let CommittedRead { next, records, .. } = kafka.read(place, read.next).await?;
-                if next == read.next {
-                    if Instant::now() > deadline {
-                        break;
-                    }
-                    sleep(PACE).await;
-                }
-                read.next = next;
-                read.records.extend(records);
-            }
+            let read = read_to(&mut kafka, place, end, deadline).await?;
             let position = loop {
                 let position = kafka.position(GROUP, place).await?;
                 if position.is_some() || Instant::now() > deadline {
@@ -101,6 +92,36 @@ impl Transactions {
         }
         Ok(())
     }
+}
+
+/// Reads a partition from its start to `end`, or to a transaction that is open after the deadline.
+async fn read_to(
+    kafka: &mut Kafka,
+    place: Place,
+    end: u64,
+    deadline: Instant,
+) -> Result<CommittedRead> {
+    let mut read = kafka.read(place, 0).await?;
+    let mut progressed = Instant::now();
+    while read.next < end {
+        let CommittedRead { next, records, .. } = kafka.read(place, read.next).await?;
+        if next != read.next {
+            read.next = next;
+            read.records.extend(records);
+            progressed = Instant::now();
+            continue;
+        }
+
+        if Instant::now() > deadline {
+            // A fetch is also empty while the node loads its records from the archive.
+            let is_loading = kafka.stable_end(place).await? > read.next;
+            if !is_loading || progressed.elapsed() > LOAD_WAIT {
+                break;
+            }
+        }
+        sleep(PACE).await;
+    }
+    Ok(read)
 }
 
 fn places() -> impl Iterator<Item = Place> {
