@@ -18,6 +18,7 @@ use crate::page;
 use crate::patience::Patience;
 use crate::say::say;
 use crate::services::{BEHAVIORS, QUEUE_BEHAVIORS, SAGA_BEHAVIORS, STREAM_BEHAVIOR, Services};
+use crate::soak::{self, Backups, Usage};
 use crate::transactions::{self, Transactions};
 use crate::workload::{self, Workload};
 
@@ -59,6 +60,14 @@ pub struct Options {
     pub rate: u32,
     /// Requires TLS and logins on all links.
     pub tls: bool,
+    /// Adds periodic backups, and requires that the nodes' use of resources levels off.
+    pub soak: bool,
+}
+
+impl Options {
+    fn run_dir(&self) -> PathBuf {
+        self.dir.join(self.seed.to_string())
+    }
 }
 
 /// The result of a run.
@@ -78,10 +87,13 @@ pub struct Outcome {
     pub figures: Figures,
     /// Descriptions of node behaviour that no fault explains: a node exited, or kept running when
     /// it should have exited. With TLS, also a failed rotation or a denied call. On a slow
-    /// cluster, also an election or a failed burst.
+    /// cluster, also an election or a failed burst. In a soak run, also a resource whose use grows,
+    /// or a backup that is missing or damaged.
     pub deaths: Vec<String>,
     /// Descriptions of node exits and refusals that a fault explains.
     pub notes: Vec<String>,
+    /// The trends of the resources and the number of backups in a soak run.
+    pub measurements: Vec<String>,
     /// What the options ask for and this machine cannot provide, each with the reason.
     pub not_run: Vec<String>,
 }
@@ -100,7 +112,7 @@ impl Outcome {
 /// Fails if the cluster does not start or does not heal, or if the history cannot be written. The
 /// run is then inconclusive, and its partial output stays in its directory.
 pub async fn run(options: &Options) -> Result<Outcome> {
-    let dir = options.dir.join(options.seed.to_string());
+    let dir = options.run_dir();
     if dir.exists() {
         bail!("{} already exists: delete it, or use another seed", dir.display());
     }
@@ -118,6 +130,9 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     };
     if state.has_wrong_clocks() {
         plan = plan.with_wrong_clocks(options.seed, options.time);
+    }
+    if options.soak {
+        plan = plan.without_restarts_after(soak::restarts_end(options.time));
     }
     let history = dir.join("history.jsonl");
     let transactions_min = if state.has_transactions() { options.time.as_secs() } else { 0 };
@@ -151,7 +166,8 @@ pub async fn run(options: &Options) -> Result<Outcome> {
     }
     let transactions = state.has_transactions().then(|| Transactions::start(&recorder, &cluster));
     let remarks =
-        load(&mut cluster, &plan, &recorder, services, transactions, options, &limits).await?;
+        Box::pin(load(&mut cluster, &plan, &recorder, services, transactions, options, &limits))
+            .await?;
     drop(recorder);
     let written = tokio::task::spawn_blocking(move || recording.finish());
     let written = tokio::time::timeout(WRITE_WAIT, written).await;
@@ -235,6 +251,8 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
     if let Some(why) = &clocks_obstacle {
         say(&format!("clock faults are unavailable: {why}"));
     }
+    // A soak run stalls the processes of its queue and its sagas.
+    let has_services = state.has_services() || (options.soak && state.has_queues());
     let can = |kind: &Kind| {
         let has = match kind.needs() {
             Needs::Nothing => true,
@@ -244,8 +262,8 @@ fn possible(options: &Options, state: &InitialState) -> Vec<Kind> {
             Needs::Clocks => clocks_obstacle.is_none(),
             Needs::Tls => options.tls,
             Needs::Archive => state.has_archive(),
-            Needs::Services => state.has_services(),
-            Needs::Remote => state.has_services() && options.lab.is_some(),
+            Needs::Services => has_services,
+            Needs::Remote => has_services && options.lab.is_some(),
         };
         // Corruption is detected within 20 s only if checkpoints are frequent.
         let is_seen = !state.has_default_settings() || kind.family() != "rot";
@@ -361,8 +379,12 @@ async fn load(
     phase(Phase::Load);
     let end = tokio::time::Instant::now() + options.time;
     let load = Workload::start(recorder, cluster, options.seed, options.rate).await?;
-    let nemesis = Nemesis::new(recorder.clone(), load.leads(), services.as_ref());
-    let remarks = nemesis.follow(plan, cluster).await?;
+    let dir = options.run_dir();
+    let backups =
+        options.soak.then(|| Backups::start(cluster.operator(), &dir, end)).transpose()?;
+    let usage = options.soak.then(|| Usage::start(&dir, options.time)).transpose()?;
+    let nemesis = Nemesis::new(recorder.clone(), load.leads(), services.as_ref(), usage);
+    let mut remarks = nemesis.follow(plan, cluster).await?;
     tokio::time::sleep_until(end).await;
     if load.has_released_early() {
         // The records may be lost, so the final reads would time out before there is a verdict.
@@ -386,6 +408,9 @@ async fn load(
     phase(Phase::FinalReads);
     workload::finish(recorder, cluster, &client).await?;
     phase(Phase::End);
+    if let Some(backups) = backups {
+        Box::pin(backups.finish(&mut remarks)).await?;
+    }
     Ok(remarks)
 }
 
@@ -429,13 +454,23 @@ fn judge(
     let report = Checker::check(Reader::open(history)?)?;
     let figures = Figures::read(Reader::open(history)?)?;
     let (seed, seconds) = (options.seed, options.time.as_secs());
-    let Remarks { mut deaths, notes } = remarks;
+    let Remarks { mut deaths, notes, measurements } = remarks;
     if options.tls {
         deaths.extend(first_denial(history)?);
     }
     let not_run = not_run(options);
-    let outcome =
-        Outcome { dir, seed, seconds, initial_state, report, figures, deaths, notes, not_run };
+    let outcome = Outcome {
+        dir,
+        seed,
+        seconds,
+        initial_state,
+        report,
+        figures,
+        deaths,
+        notes,
+        measurements,
+        not_run,
+    };
     let dir = &outcome.dir;
     std::fs::write(dir.join("results.json"), serde_json::to_vec_pretty(&outcome)?)?;
     let page = page::render(&page::Course::read(Reader::open(history)?)?, &outcome);
@@ -475,6 +510,7 @@ mod tests {
             lean: false,
             rate: 1_000,
             tls: false,
+            soak: false,
         }
     }
 
@@ -506,6 +542,14 @@ mod tests {
         let tls = Options { tls: true, conditions, ..options("rotate,clock,ports,unread", 60) };
         assert_eq!(possible(&tls, &usual), [Kind::Flood, Kind::Rotate]);
         assert!(!initial_state(&tls).has_wrong_clocks());
+    }
+
+    #[test]
+    fn a_soak_run_stalls_the_processes_of_its_queue() {
+        let queues = InitialState::draw(1, 3, &Conditions::Exactly(vec![Condition::Queues]));
+        assert!(possible(&options("asleep", 60), &queues).is_empty());
+        let soak = Options { soak: true, ..options("asleep", 60) };
+        assert_eq!(possible(&soak, &queues), [Kind::Asleep]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 mod bucket;
 mod certificates;
-mod command;
+pub(crate) mod command;
 mod disk;
 mod lab;
 mod layer;

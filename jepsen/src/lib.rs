@@ -9,6 +9,7 @@
 //! - [`services`], [`queues`], [`streams`], [`sagas`] and [`neglect`]: typical clients in separate
 //!   processes.
 //! - `transactions`: transactional producers and committed readers on the Kafka port.
+//! - `soak`: periodic backups, and the check that the use of resources levels off.
 //! - [`campaign`]: the results of many runs, with the impact of each fault ([`figures`]).
 //! - The checker must not depend on how a cluster is started, loaded or faulted.
 //! - Invariants: the checker never guesses. An operation without a response may or may not have
@@ -37,6 +38,7 @@ pub mod sagas;
 mod say;
 pub mod search;
 pub mod services;
+mod soak;
 pub mod streams;
 pub mod table;
 mod transactions;

@@ -58,6 +58,7 @@ use crate::cluster::Cluster;
 use crate::history::{Event, Fault as FaultLine, Recorder, Stage};
 use crate::say::say;
 use crate::services::Services;
+use crate::soak::Usage;
 pub use kind::{Kind, Needs, UnknownFault};
 pub use plan::{Plan, Step};
 pub(crate) use remarks::Remarks;
@@ -95,6 +96,9 @@ pub(crate) struct Nemesis<'a> {
     recorder: Recorder,
     leads: watch::Receiver<Leads>,
     services: Option<&'a Services>,
+    /// Present in a soak run. It is sampled here, because a fault cannot unmount a disk that is
+    /// being measured.
+    usage: Option<Usage>,
     active: Vec<Active>,
     /// Recently healed faults that may make nodes exit: when each was healed, and which nodes it
     /// affected.
@@ -107,9 +111,10 @@ impl<'a> Nemesis<'a> {
         recorder: Recorder,
         leads: watch::Receiver<Leads>,
         services: Option<&'a Services>,
+        usage: Option<Usage>,
     ) -> Self {
         let (active, lately, remarks) = (Vec::new(), Vec::new(), Remarks::default());
-        Self { recorder, leads, services, active, lately, remarks }
+        Self { recorder, leads, services, usage, active, lately, remarks }
     }
 
     /// Executes a plan and heals all faults at the end. Returns the observations about node
@@ -121,9 +126,13 @@ impl<'a> Nemesis<'a> {
             self.begin(*step, begun, cluster).await;
         }
         let last = plan.steps().iter().map(|step| step.until).max().unwrap_or_default();
-        self.wait(begun + last, begun, cluster).await?;
+        let end = self.usage.as_ref().map_or(last, |usage| usage.time.max(last));
+        self.wait(begun + end, begun, cluster).await?;
         self.watch_over(cluster)?;
         cluster.start_all()?;
+        if let Some(usage) = &self.usage {
+            usage.judge(&mut self.remarks);
+        }
         Ok(self.remarks)
     }
 
@@ -134,6 +143,9 @@ impl<'a> Nemesis<'a> {
             let due = self.active.iter().map(|active| begun + active.step.until).min();
             let next = due.map_or(until, |due| due.min(until));
             if Instant::now() < next {
+                if let Some(usage) = &mut self.usage {
+                    usage.sample(cluster.nodes_mut())?;
+                }
                 tokio::time::sleep_until(next.min(Instant::now() + EXIT_POLL_INTERVAL)).await;
                 continue;
             }

@@ -73,6 +73,9 @@ fn findings(outcome: &Outcome) -> String {
     for note in &outcome.notes {
         text.push_str(&format!("<pre>excused: {}</pre>\n", escape(note)));
     }
+    for measurement in &outcome.measurements {
+        text.push_str(&format!("<pre>measured: {}</pre>\n", escape(measurement)));
+    }
     let rows = report.findings.iter().map(|finding| {
         let lines: Vec<String> = finding.lines.iter().map(u64::to_string).collect();
         format!(

@@ -20,6 +20,13 @@ use tokio::signal::unix::{SignalKind, signal};
 const SMOKE_SECONDS: u64 = 120;
 const SMOKE_RUNS: u64 = 2;
 
+/// The defaults of a soak run. Its rate gives at most 720,000 appends, which the checker keeps in
+/// memory.
+const SOAK_SECONDS: &str = "3600";
+const SOAK_STATE: &str = "archive,queues,sagas,transactions";
+const SOAK_NODES: &str = "5";
+const SOAK_RATE: &str = "200";
+
 /// Injects faults into a cluster of real processes under load, heals it, and checks the resulting
 /// history.
 #[derive(Clone, Debug, PartialEq, Eq, Parser)]
@@ -34,6 +41,7 @@ const SMOKE_RUNS: u64 = 2;
 struct Invocation {
     /// Duration of load and faults, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(default_value_if("soak", "true", SOAK_SECONDS))]
     time: u64,
     /// Seed that determines the fault schedule. Each further run uses the next seed.
     #[arg(long, default_value_t = 1)]
@@ -49,9 +57,11 @@ struct Invocation {
     /// of grown, wrong-clocks, small-disks, restarted, default-settings, services, queues, streams,
     /// sagas, transactions and archive.
     #[arg(long, value_name = "STATE", default_value = "drawn", value_parser = conditions)]
+    #[arg(default_value_if("soak", "true", SOAK_STATE))]
     begin: Conditions,
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
+    #[arg(default_value_if("soak", "true", SOAK_NODES))]
     nodes: u64,
     /// Output directory. Each run gets a subdirectory with its history, report, results and logs.
     #[arg(long, value_name = "DIR", default_value = "chaos")]
@@ -64,6 +74,7 @@ struct Invocation {
     lean: bool,
     /// Maximum number of appends per second, across all producers.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(10..=20_000))]
+    #[arg(default_value_if("soak", "true", SOAK_RATE))]
     rate: u32,
     /// Prints a Markdown summary of all runs under these directories and exits.
     #[arg(long, value_name = "DIR", num_args = 1..)]
@@ -71,6 +82,11 @@ struct Invocation {
     /// Runs the smoke test: the two runs that every change must pass.
     #[arg(long, conflicts_with_all = ["time", "runs"])]
     smoke: bool,
+    /// Runs the soak test, which adds backups, and requires that memory, open files and disk use
+    /// level off. It implies --tls, and changes the defaults to --time 3600 --nodes 5 --rate 200
+    /// --begin archive,queues,sagas,transactions.
+    #[arg(long, conflicts_with = "smoke")]
+    soak: bool,
     /// Runs on loopback without a separate network and disk per node, even as root.
     #[arg(long)]
     loopback: bool,
@@ -123,7 +139,8 @@ impl Invocation {
             keep: self.keep,
             lean: self.lean,
             rate: self.rate,
-            tls: self.tls,
+            tls: self.tls || self.soak,
+            soak: self.soak,
         };
         (0..runs).map(run).collect()
     }
@@ -219,6 +236,7 @@ fn show(outcome: &Outcome, format: Format) -> Result<Verdict> {
             let mut lines = vec![table(&history, &outcome.report)];
             lines.extend(outcome.deaths.iter().map(|death| format!("invalid because {death}")));
             lines.extend(outcome.notes.iter().map(|note| format!("excused: {note}")));
+            lines.extend(outcome.measurements.iter().map(|it| format!("measured: {it}")));
             lines.push(format!("see {}", outcome.dir.join("report.html").display()));
             lines.join("\n")
         }
@@ -263,6 +281,18 @@ mod tests {
         assert_eq!(options[0].time, Duration::from_secs(120));
         assert_eq!(options[0].kinds, Kind::parse("all").unwrap());
         assert!(parse(&["--smoke", "--time", "5"]).is_err());
+    }
+
+    #[test]
+    fn a_soak_run_is_an_hour_on_five_secure_nodes_and_can_be_shortened() {
+        let soak = parse(&["--soak"]).unwrap().options().remove(0);
+        assert!(soak.soak && soak.tls);
+        assert_eq!((soak.time.as_secs(), soak.nodes, soak.rate), (3_600, 5, 200));
+        assert_eq!(soak.conditions, Conditions::parse(SOAK_STATE).unwrap());
+        assert_eq!(soak.kinds, Kind::parse("all").unwrap());
+
+        assert_eq!(parse(&["--soak", "--time", "60"]).unwrap().time, 60);
+        assert_eq!(parse(&[]).unwrap().nodes, 3);
     }
 
     #[test]

@@ -141,7 +141,19 @@ impl Disk {
 
     /// The disk space used by the node's files, in bytes.
     pub(crate) fn taken(&self) -> Result<u64> {
-        let sum = run("du", &["-s", "-B1", text(&self.dir)?])?;
+        self.du(&[])
+    }
+
+    /// The same without the old data of rebuilds, which stays until an operator deletes it.
+    pub(crate) fn taken_outside_quarantine(&self) -> Result<u64> {
+        self.du(&["--exclude=quarantine"])
+    }
+
+    fn du(&self, flags: &[&str]) -> Result<u64> {
+        let mut args = vec!["-s", "-B1"];
+        args.extend_from_slice(flags);
+        args.push(text(&self.dir)?);
+        let sum = run("du", &args)?;
         sum.split_whitespace().next().context("du printed no total")?.parse().context("du")
     }
 

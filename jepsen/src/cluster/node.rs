@@ -169,6 +169,12 @@ impl Node {
         flags
     }
 
+    /// The number of files that the process has open, including sockets.
+    pub(crate) fn open_files(&self) -> Result<u64> {
+        let pid = self.running_pid()?;
+        Ok(u64::try_from(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count())?)
+    }
+
     /// The number of sockets that the process has open. Other open files are not counted, because
     /// their number grows with the load.
     pub(crate) fn open_sockets(&self) -> Result<u64> {
@@ -180,13 +186,23 @@ impl Node {
 
     /// The peak memory use of the process, in bytes.
     pub(crate) fn memory_peak(&self) -> Result<u64> {
+        self.status_bytes("VmHWM:")
+    }
+
+    /// The current memory use of the process, in bytes.
+    pub(crate) fn resident_memory(&self) -> Result<u64> {
+        self.status_bytes("VmRSS:")
+    }
+
+    /// A size from the kernel's description of the process.
+    fn status_bytes(&self, field: &str) -> Result<u64> {
         let pid = self.running_pid()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
-        let peak = peak
-            .and_then(|peak| peak.split_whitespace().next())
-            .context("the process status has no VmHWM value")?;
-        Ok(peak.parse::<u64>()? << 10)
+        let size = status.lines().find_map(|line| line.strip_prefix(field));
+        let size = size
+            .and_then(|size| size.split_whitespace().next())
+            .with_context(|| format!("the process status has no field {field}"))?;
+        Ok(size.parse::<u64>()? << 10)
     }
 
     /// The number of established TCP connections to this node from an IPv4 address.
@@ -274,7 +290,7 @@ impl Node {
         let shown = ["--pid", &pid, "--nofile", "--output", "SOFT", "--noheadings", "--raw"];
         let before = run("prlimit", &shown)?.trim().parse()?;
         let to = match limit {
-            FileLimit::Spare(spare) => spare + open_files(&pid)?,
+            FileLimit::Spare(spare) => spare + self.open_files()?,
             FileLimit::Exactly(limit) => limit,
         };
         run("prlimit", &["--pid", &pid, &format!("--nofile={to}:")])?;
@@ -323,10 +339,6 @@ pub(crate) enum FileLimit {
     Spare(u64),
     /// Exactly this many.
     Exactly(u64),
-}
-
-fn open_files(pid: &str) -> Result<u64> {
-    Ok(u64::try_from(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count())?)
 }
 
 /// The size of a process's address space, in bytes.

@@ -326,6 +326,13 @@ impl Kind {
         self.needs() == Needs::Archive
     }
 
+    /// Whether every node keeps its process and its replicas during the fault.
+    #[must_use]
+    pub fn keeps_processes(self) -> bool {
+        let families = ["pause", "partition", "net", "packets", "certificates", "bucket"];
+        families.contains(&self.family()) || matches!(self, Self::Asleep | Self::Vanished)
+    }
+
     /// Whether the fault targets a leader.
     #[must_use]
     pub const fn is_for_leaders(self) -> bool {

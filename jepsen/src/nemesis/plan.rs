@@ -104,6 +104,13 @@ impl Plan {
         self
     }
 
+    /// Removes the faults that could restart a node or move its replicas after this time.
+    #[must_use]
+    pub fn without_restarts_after(mut self, at: Duration) -> Self {
+        self.steps.retain(|step| step.until <= at || step.kind.keeps_processes());
+        self
+    }
+
     /// The faults, in order of their start time.
     #[must_use]
     pub fn steps(&self) -> &[Step] {
@@ -224,6 +231,18 @@ mod tests {
         let clocks = plan.steps().iter().skip(1).filter(|step| step.kind.family() == "clock");
         assert!(clocks.clone().all(|step| step.at > TIME / 2), "{plan:?}");
         assert!(clocks.count() > 0, "{plan:?}");
+    }
+
+    #[test]
+    fn pauses_continue_after_the_restarts_have_ended() {
+        let kinds = Kind::parse("kill-one,pause-one").unwrap();
+        let plan = Plan::draw(1, TIME, &kinds).without_restarts_after(TIME / 2);
+        let last_end = |kind: Kind| {
+            let steps = plan.steps().iter().filter(|step| step.kind == kind);
+            steps.map(|step| step.until).max().unwrap()
+        };
+        assert!(last_end(Kind::KillOne) <= TIME / 2, "{plan:?}");
+        assert!(last_end(Kind::PauseOne) > TIME / 2, "{plan:?}");
     }
 
     #[test]

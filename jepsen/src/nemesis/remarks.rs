@@ -12,6 +12,8 @@ pub(crate) struct Remarks {
     pub(crate) deaths: Vec<String>,
     /// Noteworthy behaviour that a fault explains: how nodes exited or refused to start.
     pub(crate) notes: Vec<String>,
+    /// What a soak run has measured.
+    pub(crate) measurements: Vec<String>,
 }
 
 impl Remarks {

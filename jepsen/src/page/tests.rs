@@ -66,8 +66,19 @@ fn outcome(text: &str, report: Report) -> Outcome {
     let (dir, none) = (PathBuf::from("runs/1"), Vec::new);
     let initial_state = InitialState::draw(1, 3, &Conditions::Exactly(Vec::new()));
     let (deaths, notes) = (none(), none());
-    let not_run = none();
-    Outcome { dir, seed: 1, seconds: 4, initial_state, report, figures, deaths, notes, not_run }
+    let (measurements, not_run) = (none(), none());
+    Outcome {
+        dir,
+        seed: 1,
+        seconds: 4,
+        initial_state,
+        report,
+        figures,
+        deaths,
+        notes,
+        measurements,
+        not_run,
+    }
 }
 
 #[test]
