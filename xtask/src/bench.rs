@@ -36,7 +36,7 @@ pub(crate) fn prepare_counts() -> Result<()> {
     build_release()
 }
 
-fn build_release() -> Result<()> {
+pub(crate) fn build_release() -> Result<()> {
     packages::install_for_release()?;
     run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])
 }

@@ -164,7 +164,8 @@ fn queue<'a>(
 /// The time of the part's last pass. Other runs may have ended early.
 fn expected_time(results: &Results, part: &Part) -> Duration {
     let passed = results.of(part.name).find(|row| row.outcome == Outcome::Passed);
-    passed.map_or(TIME_MAX, |row| Duration::from_secs(row.seconds).min(TIME_MAX))
+    let time_max = part.time_max();
+    passed.map_or(time_max, |row| Duration::from_secs(row.seconds).min(time_max))
 }
 
 fn run_part(part: &Part, key: &Key, jobs: &[Job]) -> Result<Row> {
@@ -177,7 +178,7 @@ fn run_part(part: &Part, key: &Key, jobs: &[Job]) -> Result<Row> {
     let dir = run::in_target_dir(&logs(part));
     let mut run = Run::new(dir, key.seed()?, Limit::Deadline(run::now()));
     let spent: f64 = jobs.iter().map(|job| job.report(&run).seconds).sum();
-    let left = TIME_MAX.saturating_sub(Duration::from_secs_f64(spent));
+    let left = part.time_max().saturating_sub(Duration::from_secs_f64(spent));
     run.limit = Limit::Deadline(run::now() + left);
 
     let report = Report(jobs.iter().map(|job| job.run(&run)).collect());

@@ -27,6 +27,7 @@ mod report;
 mod results;
 mod rocksdb;
 mod run;
+mod soak;
 mod status;
 mod suites;
 mod tidy;
@@ -64,6 +65,8 @@ Usage: cargo xtask <verb>
   tidy    check only the project rules
   chaos   build, inject faults into a cluster under load, and check the history.
           --help builds the suite, then lists its options
+  soak    run an hour of chaos on a release build, and check that the use of resources levels off.
+          --time SECONDS: a shorter trial
   kafka   build, then run Kafka clients in Python, Node, Java and Go against real nodes; see --help
   console build, then test the console in Chromium and the HTTP API with schemathesis; see --help
   python  build, then test the Python package; --quick for a subset; other arguments go to pytest
@@ -122,6 +125,7 @@ fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
         ("release", _) => release::release(rest)?,
         _ if wants_help => run::say(USAGE),
         ("demo", _) => demo(rest)?,
+        ("soak", _) => soak::soak(rest)?,
         ("fuzz", _) => fuzz::fuzz(rest)?,
         ("planted", _) => planted::planted(rest)?,
         ("test", []) => quick::test(&quick::Choice::All)?,

@@ -1,4 +1,4 @@
-//! The long set, in parts that each take at most [`TIME_MAX`] on two cores.
+//! The long set, in parts that each take at most [`Part::time_max`] on two cores.
 
 use std::time::Duration;
 
@@ -10,10 +10,12 @@ use crate::jobs::Job;
 use crate::lints::{self, Targets};
 use crate::python::{self, PythonSuite};
 use crate::suites::{self, PROCESSES, Tests};
-use crate::{bench, debug, fuzz, packages};
+use crate::{bench, debug, fuzz, packages, soak};
 
 /// A part that takes longer fails, and must be split. The time of its preparation does not count.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(40 * 60);
+/// The same for the soak run, which cannot be split: an hour, the final reads and the checker.
+const SOAK_TIME_MAX: Duration = Duration::from_secs(90 * 60);
 
 /// How many long tests on real processes run concurrently. They put more load on their nodes than
 /// the quick ones.
@@ -45,6 +47,8 @@ enum Step {
     Fuzzers,
     /// The comparison of a release build with the recorded counts.
     Counts,
+    /// An hour of chaos on a release build.
+    Soak,
 }
 
 const EVERYTHING: &[&str] = &["."];
@@ -221,6 +225,12 @@ pub(crate) const PARTS: &[Part] = &[
     planted("planted-8", "a planted defect of transactions: lost aborted ranges"),
     planted("planted-9", "a planted defect of transactions: reads of open transactions"),
     Part { name: "fuzz", about: "every fuzz target", inputs: &[], steps: &[Step::Fuzzers] },
+    Part {
+        name: "soak",
+        about: "an hour of all faults, with backups, on five secure nodes of a release build",
+        inputs: &["jepsen"],
+        steps: &[Step::Soak],
+    },
 ];
 
 const fn seeded(name: &'static str, about: &'static str) -> Part {
@@ -293,6 +303,11 @@ impl Part {
         inputs.key(&[self.inputs, &["xtask"]].concat())
     }
 
+    /// The time after which the part fails.
+    pub(crate) fn time_max(&self) -> Duration {
+        if matches!(self.steps, [Step::Soak]) { SOAK_TIME_MAX } else { TIME_MAX }
+    }
+
     /// Installs and builds what the part needs, and returns its jobs.
     pub(crate) fn prepare(&self) -> Result<Vec<Job>> {
         packages::install()?;
@@ -342,6 +357,10 @@ impl Step {
             Self::Counts => {
                 bench::prepare_counts()?;
                 Ok(vec![Job::Xtask(vec!["counts", "--check"])])
+            }
+            Self::Soak => {
+                soak::prepare()?;
+                Ok(vec![Job::Xtask(vec!["soak"])])
             }
         }
     }
@@ -425,6 +444,12 @@ mod tests {
             let runs_it = |step: &&Step| matches!(step, Step::Python(it, _) if it.path == path);
             assert!(steps.iter().any(runs_it), "{path} is in no part");
         }
+    }
+
+    #[test]
+    fn only_the_soak_run_has_more_time() {
+        let longer = PARTS.iter().filter(|part| part.time_max() > TIME_MAX);
+        assert_eq!(Vec::from_iter(longer.map(|part| part.name)), ["soak"]);
     }
 
     #[test]
