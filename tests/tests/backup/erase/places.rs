@@ -94,6 +94,12 @@ async fn erase(bench: &Bench, location: &str) -> Result<()> {
     bench.client.publish(dead_letter("jobs.dlq", "Ford", "2")).await?;
     let letters = bench.events("jobs.dlq").await?;
     ensure!(letters.len() == 2, "{letters:?}");
+
+    // Redrives into a store had read their dead letters too. Only the second copy is stored.
+    for (key, origin) in [(MARKER, "people/0@0"), ("Ford", "people/0@2")] {
+        let copy = NewRecord::new("people", key).key(key).header("quipu-redrive-count", "1");
+        bench.client.enqueue(copy.header("quipu-redrive-origin", origin)).await?.await?;
+    }
     Ok(())
 }
 

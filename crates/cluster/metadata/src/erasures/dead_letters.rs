@@ -11,6 +11,7 @@ use quipu_types::dead_letters::{
 };
 use quipu_types::erasure::Erasure;
 use quipu_types::record::Record;
+use quipu_types::stream::is_valid_copy;
 use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId, TopicName};
 
 use crate::image::Image;
@@ -49,6 +50,7 @@ fn origins(target: TopicId, record: &Record) -> impl Iterator<Item = Origin<'_>>
 /// The record from which one in the topic `target` was copied.
 struct Origin<'a> {
     target: TopicId,
+    record: &'a Record,
     key: &'a [u8],
     source: TopicName,
     index: PartitionIndex,
@@ -61,6 +63,7 @@ impl<'a> Origin<'a> {
         let offset = u64::try_from(header(record, OFFSET_HEADER)?.parse::<i64>().ok()?).ok()?;
         Some(Self {
             target,
+            record,
             key: record.key.as_deref()?,
             source: TopicName::new(header(record, TOPIC_HEADER)?).ok()?,
             index: PartitionIndex::new(header(record, PARTITION_HEADER)?.parse().ok()?),
@@ -72,6 +75,7 @@ impl<'a> Origin<'a> {
         let (source, index, offset) = parse_origin(header(record, REDRIVE_ORIGIN)?)?;
         Some(Self {
             target,
+            record,
             key: record.key.as_deref()?,
             source: TopicName::new(source).ok()?,
             index: PartitionIndex::new(index),
@@ -97,8 +101,8 @@ impl<'a> Origin<'a> {
     /// Headers alone must not let an erasure remove records from somebody else's topic.
     fn is_in_reach(&self, erasure: &Erasure, image: &Image) -> bool {
         let Some(target) = image.topic_by_id(&self.target) else { return false };
-        // A stream cannot have gaps.
-        if target.config.is_store {
+        // A stream cannot have gaps, but a redriven copy belongs to no stream.
+        if target.config.is_store && !is_valid_copy(self.record) {
             return false;
         }
 
