@@ -153,8 +153,9 @@ async fn a_deleted_topic_returns_into_a_live_cluster() -> Result<()> {
 
     client.admin().delete_topic("fees").await?;
     create(&operator, "b").await?;
-    expect(&operator, "backup restore b --topic fees --yes --offset-gap 0", 0, "restored 1 topic")
-        .await?;
+    let restore = "backup restore b --topic fees --yes --offset-gap 0";
+    let restored = expect(&operator, restore, 0, "restored 1 topic").await?;
+    ensure!(restored.stderr.contains("from an outbox"), "{restored:?}");
     assert_eq!((checksums(&client, "fees").await?, positions(&client, "billing").await?), saved);
     ensure!(!send_first_batch(&cluster, "fees").await?.is_duplicate);
 
@@ -163,6 +164,7 @@ async fn a_deleted_topic_returns_into_a_live_cluster() -> Result<()> {
     expect(&operator, plan, 0, "brings back the events of erasure 1").await?;
     create(&operator, "b").await?;
     let planned = expect(&operator, plan, 0, "an earlier topic fees was deleted").await?;
+    ensure!(!planned.stderr.contains("from an outbox"), "{planned:?}");
     ensure!(!planned.stderr.contains("brings back"), "{planned:?}");
     Ok(())
 }

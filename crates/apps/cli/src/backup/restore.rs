@@ -222,6 +222,13 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     if gap > 0 {
         output::note(&format!("with an offset gap of {gap} after each partition"));
     }
+    // A backup does not record whether a relay published to a topic. A copy under another name
+    // replaces no topic.
+    if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
+        output::note(
+            "without later events, including any from an outbox, whose relay has deleted their rows",
+        );
+    }
 
     note_losses(&plan.losses);
     for warning in &plan.warnings {
