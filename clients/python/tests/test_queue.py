@@ -102,7 +102,7 @@ def test_annotations_select_the_events_and_a_returned_event_is_published(cluster
 @pytest.mark.parametrize(
     ("setting", "letters"),
     [
-        (None, {"newer": "2", "untyped": "1"}),
+        (None, {"declared": "1", "newer": "2", "untyped": "1"}),
         ("skip", {}),
         ("retry", dict.fromkeys(["foreign", "declared", "newer", "untyped"], "2")),
         ("reject", dict.fromkeys(["foreign", "declared", "newer", "untyped"], "1")),
@@ -126,13 +126,40 @@ def test_a_type_without_a_handler_leaves_a_trace(cluster, bus, topic, api, caplo
     assert levels == ["INFO" if setting == "skip" else "WARNING"]
 
 
+@pytest.mark.parametrize(
+    ("case", "is_kept"),
+    [("alone", True), ("catch-all", True), ("other-topic", True), ("other-queue", False), ("store", False)],
+)
+def test_an_own_task_whose_handler_was_not_imported_is_a_dead_letter(cluster, bus, topic, case, is_kept):
+    @bus.queue("q").on(topic=bus.store(topic) if case == "store" else topic)
+    def pack(_: Packed): ...
+
+    def ship(_: Shipped): ...
+
+    def audit(_: Any): ...
+
+    if case == "catch-all":
+        bus.queue("other").on(topic=topic)(audit)
+    elif case == "other-topic":
+        bus.queue("other").on(ship)
+    elif case == "other-queue":
+        bus.queue("other").on(topic=topic)(ship)
+
+    cluster.quipu("topic", "create", f"{topic}.dlq")
+    bus.publish_many([Message(Shipped(1), key="a"), Message(Shipped(2), key="a", source="other")], topic=topic)
+    drain(cluster, bus, topic, only={"q"})
+
+    letters = cluster.dead_letters(topic, "error-type", "attempts")
+    assert letters == ([({"grams": 1}, "unknown-type", "1")] if is_kept else [])
+
+
 def test_a_type_of_the_next_release_waits_for_the_deployment(bus, topic):
     queue = bus.queue("q")
 
     @queue.on(topic=topic, type="OldTask")
     def old(_: Any): ...
 
-    outcome = queue._without_handler(Meta(id="1", topic=topic, type="TaskOfTheNextRelease", source="test"))
+    outcome = queue._without_handler(topic, Meta(id="1", topic=topic, type="TaskOfTheNextRelease", source="test"))
     assert (outcome.kind, outcome.pause) == ("failed", 60)
 
 

@@ -287,9 +287,10 @@ class Bus:
             types: The only types that the queue delivers.
             dead_letters: The topic for dead letters.
             unknown_types: What happens to an event without a handler. By default it is skipped, with one warning
-                per type. But it is retried if this service has published it and this program does not know its
-                type, as in a rolling deployment. It is rejected if it has no type in an envelope, if `types`
-                lists it, or if its publisher waits for this queue.
+                per type. But an event that this service has published is retried if this program does not know its
+                type, as in a rolling deployment. Otherwise it is rejected, unless another queue of the bus has a
+                handler for that type, or the topic is a store of the bus. Any event is rejected if it has no type
+                in an envelope, if `types` lists it, or if its publisher waits for this queue.
 
         Raises:
             TypeError: A setting has the wrong type.

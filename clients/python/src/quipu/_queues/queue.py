@@ -25,9 +25,9 @@ Order = Literal["key", "none"]
 UnknownTypes = Literal["skip", "retry", "reject"]
 
 HANDLER_TIMEOUT = 300.0
-# Publishers choose the names of types, so the number that is remembered as logged has a limit.
 # In seconds. The default pauses would use up all deliveries before a deployment has replaced the workers.
 UNKNOWN_TYPE_PAUSE = 60
+# Publishers choose the names of types, so the number that is remembered as logged has a limit.
 LOGGED_TYPES_MAX = 1000
 TYPE_LENGTH_MAX = 200
 
@@ -193,6 +193,7 @@ class Queue:
         self._registry.handlers[self._key(topic, type_name)] = handler
         if type_name:
             known_types.add(type_name)
+            self._registry.handled_types.add((topic, type_name))
 
     def _key(self, topic: str, type_name: str | None) -> str:
         return f"queue/{self.name}/{topic}/{type_name or ''}"
@@ -220,11 +221,11 @@ class Queue:
 
         selected = type_name if type_name in handlers else None
         if selected not in handlers:
-            return self._without_handler(read_meta(record))
+            return self._without_handler(topic, read_meta(record))
         return Job(self._key(topic, selected), describe(self.name, record), record, handlers[selected].timeout)
 
-    def _without_handler(self, meta: Meta) -> Outcome:
-        verdict = self._settings.unknown_types or self._default_verdict(meta)
+    def _without_handler(self, topic: str, meta: Meta) -> Outcome:
+        verdict = self._settings.unknown_types or self._default_verdict(topic, meta)
         type_name = (meta.type or "(none)")[:TYPE_LENGTH_MAX]
         reason = f"queue {self.name} of {meta.topic} has no handler for the type {type_name!r}"
 
@@ -233,7 +234,8 @@ class Queue:
             if self._settings.unknown_types == "skip":
                 log.info("%s, and skips such events", reason)
             else:
-                log.warning("%s, and will %s such events: add a handler, or set `unknown_types`", reason, verdict)
+                advice = "add a handler, import its module, or set `unknown_types`"
+                log.warning("%s, and will %s such events: %s", reason, verdict, advice)
 
         if verdict == "skip":
             _metrics.skipped(self._nodes.service, meta.topic, "unknown-type")
@@ -244,13 +246,17 @@ class Queue:
         pause = UNKNOWN_TYPE_PAUSE if self._settings.first_pause is None else None
         return Outcome("failed", reason, "unknown-type", pause)
 
-    def _default_verdict(self, meta: Meta) -> UnknownTypes:
+    def _default_verdict(self, topic: str, meta: Meta) -> UnknownTypes:
         if "quipu-deleted" in meta.headers:
             return "skip"
         if meta.type is None:
             return "reject"
-        if meta.source == self._nodes.service and meta.type not in known_types:
-            return "retry"  # A newer release of this service may have the handler.
+        if meta.source == self._nodes.service:
+            if meta.type not in known_types:
+                return "retry"  # A newer release of this service may have the handler.
+            # A projection usually handles only some types of its store.
+            if topic not in self._registry.stores and (topic, meta.type) not in self._registry.handled_types:
+                return "reject"  # It may be a task whose handler was not imported.
 
         is_awaited = meta.headers.get("quipu-handled-by") == self.name
         is_listed = meta.type in (self._settings.types or ())

@@ -42,6 +42,7 @@ class Registry:
         self.sources: list[tuple[str, Callable[[], Sequence[Source]]]] = []
         self.middleware: list[Callable[[Meta], AbstractContextManager[object]]] = []  # The outermost is first.
         self.stores: set[str] = set()
+        self.handled_types: set[tuple[str, str]] = set()  # Each topic and type that a handler of any queue names.
 
     def add_middleware(self, function: Callable[[Meta], Any]) -> None:
         name = name_of(function)
