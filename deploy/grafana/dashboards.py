@@ -427,7 +427,7 @@ STORAGE = Dashboard(
                 Query(f"max by (instance, peer) (quipu_raft_follower_lag_entries{{{NODE}}})",
                       "{{instance}} to node {{peer}}"),
             ], "Entries that a follower has not yet stored: the maximum over the shards of each leader.",
-                  runbooks=["UnderReplicated"]),
+                  runbooks=["FollowerBehind", "UnderReplicated"]),
             graph("Connections between nodes", [
                 Query(f"min by (instance, peer) (quipu_peer_connected{{{NODE}}})", "{{instance}} to node {{peer}}"),
             ], "1 if connected.", maximum=1, runbooks=["PeerDisconnected"]),

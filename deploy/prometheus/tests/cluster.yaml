@@ -87,6 +87,109 @@ tests:
         eval_time: 8m
         exp_alerts: []
 
+  - name: 'FollowerBehind: a connected follower does not catch up'
+    interval: 1m
+    input_series:
+      # The leader changes after twenty minutes.
+      - series: 'quipu_raft_follower_lag_entries{cluster="a",job="quipu",instance="quipu-1",peer="3"}'
+        values: '0 5000x19 0x40'
+      - series: 'quipu_peer_connected{cluster="a",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x60'
+      - series: 'quipu_raft_follower_lag_entries{cluster="a",job="quipu",instance="quipu-2",peer="3"}'
+        values: '0x20 5000x29 0x10'
+      - series: 'quipu_peer_connected{cluster="a",job="quipu",instance="quipu-2",peer="3"}'
+        values: '1x60'
+      # The snapshot has stalled.
+      - series: 'quipu_raft_follower_lag_entries{cluster="b",job="quipu",instance="quipu-1",peer="3"}'
+        values: '0 5000x49 0x10'
+      - series: 'quipu_peer_connected{cluster="b",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x60'
+      - series: 'quipu_shard_snapshot_records_missing{cluster="b",job="quipu",instance="quipu-3",shard="1"}'
+        values: '0 900x49 0x10'
+      - series: 'quipu_shard_snapshots_installed_total{cluster="b",job="quipu",instance="quipu-3",shard="1"}'
+        values: '0x60'
+      # The follower needs a snapshot every four minutes.
+      - series: 'quipu_raft_follower_lag_entries{cluster="c",job="quipu",instance="quipu-1",peer="3"}'
+        values: '0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0+3000x3 0x10'
+      - series: 'quipu_peer_connected{cluster="c",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x60'
+      - series: 'quipu_shard_snapshot_records_missing{cluster="c",job="quipu",instance="quipu-3",shard="1"}'
+        values: '0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x2 900 0x10'
+      - series: 'quipu_shard_snapshots_installed_total{cluster="c",job="quipu",instance="quipu-3",shard="1"}'
+        values: '0x3 1x3 2x3 3x3 4x3 5x3 6x3 7x3 8x3 9x3 10x3 11x3 12x3 13x10'
+    alert_rule_test:
+      - alertname: FollowerBehind
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: FollowerBehind
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: a
+              peer: '3'
+            exp_annotations:
+              summary: 'Node 3 is 5k entries behind a leader'
+              description: 'For thirty minutes, node 3 has been more than 1000 Raft entries behind in a shard, and is not catching up. That shard may not survive another failure.'
+              runbook_url: https://quipu.example/docs/runbooks/FollowerBehind.md
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: b
+              peer: '3'
+            exp_annotations:
+              summary: 'Node 3 is 5k entries behind a leader'
+              description: 'For thirty minutes, node 3 has been more than 1000 Raft entries behind in a shard, and is not catching up. That shard may not survive another failure.'
+              runbook_url: https://quipu.example/docs/runbooks/FollowerBehind.md
+          - exp_labels:
+              component: quipu
+              severity: warning
+              cluster: c
+              peer: '3'
+            exp_annotations:
+              summary: 'Node 3 is 3k entries behind a leader'
+              description: 'For thirty minutes, node 3 has been more than 1000 Raft entries behind in a shard, and is not catching up. That shard may not survive another failure.'
+              runbook_url: https://quipu.example/docs/runbooks/FollowerBehind.md
+      - alertname: FollowerBehind
+        eval_time: 60m
+        exp_alerts: []
+
+  - name: 'FollowerBehind: a follower that is busy, catching up or down'
+    interval: 1m
+    input_series:
+      # A busy cluster with bursts.
+      - series: 'quipu_raft_follower_lag_entries{cluster="a",job="quipu",instance="quipu-1",peer="3"}'
+        values: '300x9 20000 300x8 20000 300x8 20000 300x8 20000 300x9'
+      - series: 'quipu_peer_connected{cluster="a",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x50'
+      # A new replica catches up from the log.
+      - series: 'quipu_raft_follower_lag_entries{cluster="b",job="quipu",instance="quipu-1",peer="3"}'
+        values: '100000-1500x50'
+      - series: 'quipu_peer_connected{cluster="b",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x50'
+      # A new replica receives a long snapshot.
+      - series: 'quipu_raft_follower_lag_entries{cluster="c",job="quipu",instance="quipu-1",peer="3"}'
+        values: '100000+1000x50'
+      - series: 'quipu_peer_connected{cluster="c",job="quipu",instance="quipu-1",peer="3"}'
+        values: '1x50'
+      - series: 'quipu_shard_snapshot_records_missing{cluster="c",job="quipu",instance="quipu-3",shard="1"}'
+        values: '900000-1000x50'
+      - series: 'quipu_shard_snapshots_installed_total{cluster="c",job="quipu",instance="quipu-3",shard="1"}'
+        values: '0x50'
+      # The node is down.
+      - series: 'quipu_raft_follower_lag_entries{cluster="d",job="quipu",instance="quipu-1",peer="3"}'
+        values: '0+1000x50'
+      - series: 'quipu_peer_connected{cluster="d",job="quipu",instance="quipu-1",peer="3"}'
+        values: '0x50'
+    alert_rule_test:
+      - alertname: FollowerBehind
+        eval_time: 30m
+        exp_alerts: []
+      - alertname: FollowerBehind
+        eval_time: 50m
+        exp_alerts: []
+
   - name: 'AtRisk: the next failure stops partitions'
     interval: 1m
     input_series:

@@ -405,6 +405,34 @@ groups:
           description: '{{ $value | humanize }} partitions have a replica that has not responded for five minutes. They are still available, but may not survive another failure.'
           runbook_url: https://quipu.example/docs/runbooks/UnderReplicated.md
 
+      # The maximum over all leaders, so that the alert continues after a change of leader.
+      # UnderReplicated and PeerDisconnected report a follower that is not connected.
+      - record: cluster_peer:quipu_raft_follower_lag_entries:max
+        expr: max by (cluster, peer) (quipu_raft_follower_lag_entries and quipu_peer_connected == 1)
+
+      # The median ignores bursts. A follower makes progress if its peak lag falls, which takes up to
+      # twenty minutes to show, or if it receives a snapshot, during which its lag grows.
+      # No metric maps `peer` to `instance`, so a snapshot to any node counts. Repeated snapshots of
+      # one replica do not count, because a follower that is too slow needs one after another.
+      - alert: FollowerBehind
+        expr: |-
+          quantile_over_time(0.5, cluster_peer:quipu_raft_follower_lag_entries:max[10m]) > 1000
+          unless
+            max_over_time(cluster_peer:quipu_raft_follower_lag_entries:max[10m])
+            < 0.9 * max_over_time(cluster_peer:quipu_raft_follower_lag_entries:max[10m] offset 10m)
+          unless on (cluster) (
+            changes(quipu_shard_snapshot_records_missing[5m]) > 0
+            unless increase(quipu_shard_snapshots_installed_total[1h]) > 3
+          )
+        for: 30m
+        labels:
+          severity: warning
+          component: quipu
+        annotations:
+          summary: 'Node {{ $labels.peer }} is {{ $value | humanize }} entries behind a leader'
+          description: 'For thirty minutes, node {{ $labels.peer }} has been more than 1000 Raft entries behind in a shard, and is not catching up. That shard may not survive another failure.'
+          runbook_url: https://quipu.example/docs/runbooks/FollowerBehind.md
+
       - alert: AtRisk
         expr: max by (cluster) (quipu_cluster_at_risk_partitions) > 0
         for: 2m
