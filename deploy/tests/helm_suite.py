@@ -286,18 +286,24 @@ def check_refusals(context: Context) -> None:
 
 def check_release_names(context: Context) -> None:
     """a release needs fullnameOverride if a Service cannot have its name, or if another release's hook has it"""
-    for release in "2026-events", "events.prod", "quipu-hooks", "quipu-cluster-id":
+    for release in "2026-events", "events.prod", "quipu-cluster-id":
         ensure("set fullnameOverride" in refused({}, release=release), f"{release} is accepted")
         chart.render({"fullnameOverride": "events"}, release=release)
     chart.render({}, release="events-2026")
 
 
 def check_hooks_spare_foreign_objects(context: Context) -> None:
-    """the temporary StatefulSet and ConfigMap have names that nobody else would choose"""
+    """the temporary StatefulSet and ConfigMap, and the account of the hooks, have names that nobody else would choose"""
     made = chart.render({"topology": {"topics": [{"name": "fees"}]}})
     for template in "hooks.yaml", "hooks-files.yaml":
         name = next(yaml.safe_load_all(made[template]))["metadata"]["name"]
         ensure(re.search("-[0-9a-f]{6}-", name), name)
+
+    account, role, binding = yaml.safe_load_all(made["hooks-rbac.yaml"])
+    pods = [it for it in invariants.of_kind(chart.documents(made), "Pod") if it["spec"]["automountServiceAccountToken"]]
+    names = {it["name"] for it in (account["metadata"], role["metadata"], binding["metadata"], binding["roleRef"], *binding["subjects"])}
+    names |= {it["spec"]["serviceAccountName"] for it in pods}
+    ensure(pods and names == {"quipu-387dc0-hooks"}, f"{names}")
 
 
 def check_claims_are_kept(context: Context) -> None:
@@ -320,7 +326,7 @@ def check_components_are_confined(context: Context) -> None:
     for values, expected in (
         (sink(allow=["govern"]), "no component needs govern"),
         (sink(labels={"quipu/hook-of": "quipu"}), "is set by the chart"),
-        (sink(serviceAccountName="quipu-hooks"), "account quipu-hooks belongs"),
+        (sink(serviceAccountName="quipu-387dc0-hooks"), "account quipu-387dc0-hooks belongs"),
         (sink(volumeMounts=[{"name": "admin", "mountPath": "/a"}]), "admin is not one of its volumes"),
         (sink(envFrom=[{"secretRef": {"name": "quipu-ca"}}]), "Secret quipu-ca belongs"),
         (sink(env=[{"name": "A", "valueFrom": {"secretKeyRef": {"name": "key", "key": "a"}}}]), "Secret key belongs"),

@@ -7,7 +7,7 @@
 {{- end -}}
 
 {{- /* Helm replaces the object of a hook without asking who owns it. */ -}}
-{{- with include "quipu.fullname" . | regexFind "-(hooks|cluster-id)$" -}}
+{{- with include "quipu.fullname" . | regexFind "-cluster-id$" -}}
 {{- fail (printf "the name ends in %s, so the hooks of a release without that ending would overwrite its objects: set fullnameOverride, or choose another release name" .) -}}
 {{- end -}}
 

@@ -26,7 +26,7 @@
 {{- if hasPrefix "quipu/" $label }}{{ fail (printf "%s.labels: %s is set by the chart" $it.id $label) }}{{ end -}}
 {{- end -}}
 
-{{- $accounts := list (include "quipu.serviceAccount" $root) (print $name "-hooks") $backup.serviceAccountName -}}
+{{- $accounts := list (include "quipu.serviceAccount" $root) (include "quipu.hooksAccount" $root) $backup.serviceAccountName -}}
 {{- if has $it.serviceAccountName (compact $accounts) -}}
 {{- fail (printf "%s: the account %s belongs to the release: give the component its own" $it.id $it.serviceAccountName) -}}
 {{- end -}}

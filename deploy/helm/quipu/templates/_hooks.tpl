@@ -17,10 +17,15 @@ lowerReplication: {{ .Values.scaling.lowerReplication }}
 timeout: {{ int .Values.scaling.timeoutSeconds }}s
 {{- end -}}
 
-{{/* The prefix of temporary objects. It has a hash, because a hook replaces any object with its name. */}}
-{{- define "quipu.temporary" -}}
+{{/* A prefix for objects that are hooks. It has a hash, because a hook replaces any object with its name. */}}
+{{- define "quipu.hookPrefix" -}}
 {{- $name := include "quipu.fullname" . -}}
 {{ $name }}-{{ sha256sum $name | trunc 6 }}
+{{- end -}}
+
+{{/* The name of the hooks' ServiceAccount, Role and RoleBinding. */}}
+{{- define "quipu.hooksAccount" -}}
+{{- include "quipu.hookPrefix" . }}-hooks
 {{- end -}}
 
 {{- define "quipu.hasAdmissionPolicy" -}}
@@ -98,7 +103,7 @@ metadata:
 spec:
   {{- $common := set (include "quipu.podCommon" $root | fromYaml) "serviceAccountName" $access.account }}
   {{- if .api }}
-  {{- $_ := set $common "serviceAccountName" (print (include "quipu.fullname" $root) "-hooks") }}
+  {{- $_ := set $common "serviceAccountName" (include "quipu.hooksAccount" $root) }}
   {{- $_ := set $common "automountServiceAccountToken" true }}
   {{- end }}
   {{- toYaml $common | nindent 2 }}

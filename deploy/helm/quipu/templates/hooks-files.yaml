@@ -10,7 +10,7 @@
 {{- $args = append $args "--topology=/etc/quipu-files/topology" }}
 {{- end }}
 {{- if $files }}
-{{- $name := print (include "quipu.temporary" .) "-files" }}
+{{- $name := print (include "quipu.hookPrefix" .) "-files" }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -26,7 +26,7 @@ data:
   {{- toYaml $files | nindent 2 }}
 ---
 {{- /* Before an installation, only the account of the hooks exists, and no certificate. */}}
-{{- $access := dict "account" (print (include "quipu.fullname" .) "-hooks") "servers" (include "quipu.servers" .) }}
+{{- $access := dict "account" (include "quipu.hooksAccount" .) "servers" (include "quipu.servers" .) }}
 {{- $check := dict "name" "check" "args" $args "mounts" (include "quipu.secretMount" "files" | fromYamlArray) }}
 {{- $spec := dict "volumes" (list (dict "name" "files" "configMap" (dict "name" $name))) }}
 {{ include "quipu.hook" (dict "root" . "name" "files" "events" "pre-install,pre-upgrade" "weight" -1 "access" $access "containers" (list $check) "spec" $spec) }}

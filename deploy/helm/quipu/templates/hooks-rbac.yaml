@@ -1,7 +1,7 @@
 {{- /* These are hooks, so that they exist before the first installation. They stay, because a hook can outlive Helm. */ -}}
 {{- define "quipu.hooksMetadata" -}}
 metadata:
-  name: {{ include "quipu.fullname" . }}-hooks
+  name: {{ include "quipu.hooksAccount" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "quipu.labels" (list . "hook") | nindent 4 }}
@@ -40,6 +40,6 @@ kind: RoleBinding
 {{ include "quipu.hooksMetadata" . }}
     # Only a cluster administrator may bind a Role that does not exist yet.
     helm.sh/hook-weight: "-2"
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-hooks}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "quipu.hooksAccount" . }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}-hooks, namespace: {{ .Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ include "quipu.hooksAccount" . }}, namespace: {{ .Release.Namespace | quote }}}

@@ -5,7 +5,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "quipu.temporary" . }}-try
+  name: {{ include "quipu.hookPrefix" . }}-try
   namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
