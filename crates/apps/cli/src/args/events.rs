@@ -199,7 +199,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "ADDRESSES")]
     pub node_metrics: Option<String>,
     /// Also read the records, and report their end-to-end latency. The reader adds load, and each
-    /// record gets a small header. Use it with --rate.
+    /// record gets a small header. It needs the permission subscribe. Use it with --rate.
     #[arg(long)]
     pub end_to_end: bool,
     /// Keep the new topic afterwards.

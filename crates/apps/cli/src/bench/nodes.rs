@@ -18,6 +18,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counters {
     nodes: usize,
+    /// The sum of the times at which the processes started, which only a restart raises.
+    starts_seconds: f64,
     cpu_ms: f64,
     flushes: f64,
     journal_bytes: f64,
@@ -26,16 +28,17 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    /// The increase since `before`.
-    fn since(self, before: Self) -> Self {
-        Self {
-            nodes: self.nodes,
+    /// The increase since `before`. It is unknown after a restart, which resets the counters.
+    fn since(self, before: Self) -> anyhow::Result<Self> {
+        ensure!(self.starts_seconds <= before.starts_seconds, "a node has restarted");
+        Ok(Self {
             cpu_ms: self.cpu_ms - before.cpu_ms,
             flushes: self.flushes - before.flushes,
             journal_bytes: self.journal_bytes - before.journal_bytes,
             bundles: self.bundles - before.bundles,
             batches: self.batches - before.batches,
-        }
+            ..self
+        })
     }
 
     /// The main figures, in one line.
@@ -75,32 +78,29 @@ pub(super) fn addresses(given: Option<&str>) -> anyhow::Result<Vec<String>> {
     Ok(nodes.iter().filter_map(|node| node["metrics"].as_str().map(str::to_owned)).collect())
 }
 
-/// How much the counters grow during the window.
+/// How much the counters grow during the window, if there are addresses. A node that is down does
+/// not fail the run.
 pub(super) async fn usage_during(window: Window, addresses: &[String]) -> Option<Counters> {
-    sleep_until(window.start).await;
-    let before = read_or_warn(addresses).await?;
-    sleep_until(window.end).await;
-    Some(read_or_warn(addresses).await?.since(before))
-}
-
-/// Reads every node's counters, if there are addresses. A node that is down does not fail the run.
-async fn read_or_warn(addresses: &[String]) -> Option<Counters> {
     if addresses.is_empty() {
         return None;
     }
 
-    match read(addresses).await {
-        Ok(counters) => Some(counters),
-        Err(error) => {
-            output::note(&format!("warning: the result omits what the nodes used: {error:#}"));
-            None
-        }
-    }
+    let measuring = async {
+        sleep_until(window.start).await;
+        let before = read(addresses).await?;
+        sleep_until(window.end).await;
+        read(addresses).await?.since(before)
+    };
+    let warn = |error: &anyhow::Error| {
+        output::note(&format!("warning: the result omits what the nodes used: {error:#}"));
+    };
+    measuring.await.inspect_err(warn).ok()
 }
 
 async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     let mut total = Counters {
         nodes: addresses.len(),
+        starts_seconds: 0.0,
         cpu_ms: 0.0,
         flushes: 0.0,
         journal_bytes: 0.0,
@@ -111,6 +111,7 @@ async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     for address in addresses {
         let fetching = async { timeout(FETCH_TIMEOUT, fetch_metrics(address)).await? };
         let page = fetching.await.with_context(|| format!("read metrics of {address}"))?;
+        total.starts_seconds += sum(&page, "process_start_time_seconds");
         total.cpu_ms += sum(&page, "process_cpu_seconds_total") * 1_000.0;
         total.flushes += sum(&page, "quipu_journal_flushes_total");
         total.journal_bytes += sum(&page, "quipu_journal_bytes_total");
@@ -144,6 +145,21 @@ fn sum(page: &str, name: &str) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_makes_the_usage_unknown() {
+        let counters = |starts_seconds, cpu_ms| Counters {
+            nodes: 3,
+            starts_seconds,
+            cpu_ms,
+            flushes: 0.0,
+            journal_bytes: 0.0,
+            bundles: 0.0,
+            batches: 0.0,
+        };
+        assert!(counters(300.0, 9.0).since(counters(300.0, 5.0)).is_ok());
+        assert!(counters(360.0, 9.0).since(counters(300.0, 5.0)).is_err());
+    }
 
     #[test]
     fn a_metric_is_summed_over_its_labels_but_not_over_longer_names() {

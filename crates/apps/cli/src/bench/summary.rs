@@ -10,6 +10,8 @@ use super::outcome::{Outcome, micros, per_second};
 
 /// The width of the histogram's longest bar, in characters.
 const BAR_WIDTH: usize = 30;
+/// A reader whose median is this much later than that of the acknowledgements has a backlog.
+const READER_DELAY_US_MAX: u64 = 1_000_000;
 
 /// The main figures, followed by a histogram of the latencies.
 pub(super) fn lines(
@@ -117,6 +119,21 @@ pub(super) fn warnings(load: &Load, outcome: &Outcome) -> Vec<String> {
             HumanCount(load.rate),
         ));
     }
+    let median_us = outcome.latency_us.value_at_quantile(0.5);
+    if load.rate == 0 && median_us > micros(outcome.window.duration() / 4) {
+        warnings.push(format!(
+            "a typical record waited {}, so the run is too short to show a steady rate; raise \
+             --duration, or lower --producers",
+            time(median_us),
+        ));
+    }
+    let read_median_us = outcome.end_to_end_us.as_ref().map_or(0, |it| it.value_at_quantile(0.5));
+    if read_median_us > median_us + READER_DELAY_US_MAX {
+        warnings.push(format!(
+            "the reader did not keep up: a typical record reached it after {}",
+            time(read_median_us),
+        ));
+    }
     for (count, fate) in
         [(outcome.unsent(), "could not be sent in time"), (outcome.failed, "failed")]
     {
@@ -184,6 +201,20 @@ mod tests {
     fn a_time_has_three_significant_digits_in_the_largest_unit() {
         let shown = [0, 850, 2_314, 123_500, 999_600, 61_270_000].map(time);
         assert_eq!(shown, ["0 µs", "850 µs", "2.31 ms", "124 ms", "1 s", "61.3 s"]);
+    }
+
+    #[test]
+    fn a_warning_says_that_buffers_outlast_the_run_or_that_the_reader_is_behind() {
+        let (load, mut outcome) = finished_run(0);
+        outcome.end_to_end_us = Some(outcome.latency_us.clone());
+        assert!(warnings(&load, &outcome).is_empty());
+
+        outcome.latency_us.saturating_record_n(500_000, 2_000);
+        outcome.end_to_end_us.as_mut().unwrap().saturating_record_n(2_000_000, 2_000);
+        let found = warnings(&load, &outcome);
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].contains("waited 500 ms, so the run is too short"), "{found:?}");
+        assert!(found[1].ends_with("reached it after 2 s"), "{found:?}");
     }
 
     #[test]
