@@ -219,7 +219,7 @@ fn document(
     });
 
     if load.rate != 0 {
-        document["has_kept_up"] = outcome.has_kept_up(load.producers).into();
+        document["has_kept_up"] = outcome.has_kept_up().into();
     }
     if let Some(latency_us) = &outcome.end_to_end_us {
         let quantile_ms = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;

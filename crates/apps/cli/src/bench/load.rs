@@ -85,9 +85,10 @@ pub(super) async fn run(
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
     let payloads = payloads(load);
     let mut producers = JoinSet::new();
-    for client in clients {
+    for (index, client) in (0..).zip(clients) {
         producers.spawn(produce(
             load.clone(),
+            index,
             client,
             topic.to_owned(),
             payloads.clone(),
@@ -137,6 +138,7 @@ async fn wait_for_reader(
 
 async fn produce(
     load: Load,
+    index: u32,
     client: Client,
     topic: String,
     payloads: Vec<Bytes>,
@@ -168,7 +170,7 @@ async fn produce(
         if load.rate == 0 {
             generator.send_unpaced().await?;
         } else {
-            let schedule = Schedule { rate: load.rate, producers: load.producers };
+            let schedule = Schedule { rate: load.rate, producers: load.producers, index };
             generator.send_on_schedule(schedule, &mut outcome).await?;
         }
         // The result can be ignored, because each failure is counted when its delivery is awaited.
@@ -270,11 +272,14 @@ fn refusal(error: Error) -> anyhow::Error {
     ))
 }
 
-/// Evenly spaced send times: each producer has its share of the rate.
+/// The send times of one producer. The records of the run are evenly spaced, and the producers send
+/// them in turn.
 #[derive(Clone, Copy)]
 struct Schedule {
     rate: u64,
     producers: u32,
+    /// The producer's place in each turn.
+    index: u32,
 }
 
 impl Schedule {
@@ -304,18 +309,20 @@ impl Schedule {
         Ok(alarm)
     }
 
-    /// The number of records that are due after the given time. The first is due immediately.
+    /// The number of records that are due after the given time.
     fn due_count(self, elapsed: Duration) -> anyhow::Result<u64> {
-        let count = elapsed.as_nanos() * u128::from(self.rate)
-            / (1_000_000_000 * u128::from(self.producers));
-        Ok(u64::try_from(count)? + 1)
+        self.share_of(elapsed.as_nanos() * u128::from(self.rate) / 1_000_000_000 + 1)
     }
 
     /// The number of records whose send time is before the given time.
     fn count_before(self, elapsed: Duration) -> anyhow::Result<u64> {
-        let count = (elapsed.as_nanos() * u128::from(self.rate))
-            .div_ceil(1_000_000_000 * u128::from(self.producers));
-        Ok(u64::try_from(count)?)
+        self.share_of((elapsed.as_nanos() * u128::from(self.rate)).div_ceil(1_000_000_000))
+    }
+
+    /// How many of the run's first `count` records this producer sends.
+    fn share_of(self, count: u128) -> anyhow::Result<u64> {
+        let share = count.saturating_sub(self.index.into()).div_ceil(self.producers.into());
+        u64::try_from(share).context("--rate is too high")
     }
 
     /// Counts the window's records from the number `first` on as unsent. They have waited until
@@ -336,8 +343,9 @@ impl Schedule {
 
     /// When a record is due.
     fn send_time(self, number: u64) -> anyhow::Result<Duration> {
-        let nanos =
-            u128::from(number) * 1_000_000_000 * u128::from(self.producers) / u128::from(self.rate);
+        let number_in_run =
+            u128::from(number) * u128::from(self.producers) + u128::from(self.index);
+        let nanos = number_in_run * 1_000_000_000 / u128::from(self.rate);
         Ok(Duration::from_nanos(u64::try_from(nanos)?))
     }
 }
@@ -389,7 +397,7 @@ mod tests {
     #[test]
     fn the_due_count_matches_the_send_times() {
         for (rate, producers) in [(1, 1), (3, 1), (300, 1), (50_000, 7)] {
-            let schedule = Schedule { rate, producers };
+            let schedule = Schedule { rate, producers, index: 0 };
             for after in [0, 1, 999_999_999, 1_000_000_000, 3_333_333_333] {
                 let after = Duration::from_nanos(after);
                 let due = schedule.due_count(after).unwrap();
@@ -406,6 +414,15 @@ mod tests {
     }
 
     #[test]
+    fn producers_take_turns_and_together_keep_the_rate() {
+        let schedules = [0, 1, 2].map(|index| Schedule { rate: 2, producers: 3, index });
+        let second_records_ms = schedules.map(|it| it.send_time(1).unwrap().as_millis());
+        assert_eq!(second_records_ms, [1_500, 2_000, 2_500]);
+        assert_eq!(schedules.map(|it| it.due_count(Duration::ZERO).unwrap()), [1, 0, 0]);
+        assert_eq!(schedules.map(|it| it.count_before(Duration::from_secs(2)).unwrap()), [2, 1, 1]);
+    }
+
+    #[test]
     fn the_unsent_records_of_the_window_count_with_the_time_that_they_waited() {
         let second = Duration::from_secs(1);
         let window = Window::new(Instant::now(), second, second * 10);
@@ -416,7 +433,7 @@ mod tests {
             (1_000, 1, 11_000, 0, 0),
         ] {
             let mut outcome = Outcome::new(window).unwrap();
-            let schedule = Schedule { rate, producers };
+            let schedule = Schedule { rate, producers, index: 0 };
             schedule.count_unsent(first, window.end + second, &mut outcome).unwrap();
             assert_eq!((outcome.unsent(), outcome.due()), (unsent, unsent));
             let measured_ms = outcome.latency_us.value_at_quantile(0.5) / 1_000;

@@ -87,10 +87,10 @@ impl Outcome {
     }
 
     /// Whether the cluster sustained the requested rate.
-    pub(super) fn has_kept_up(&self, producers: u32) -> bool {
-        // At a low rate, the last record of each producer alone can exceed the tolerance.
-        let tolerated = self.acked + u64::from(producers);
-        self.unsent() == 0 && tolerated * 100 >= self.due() * KEPT_UP_PERCENT
+    pub(super) fn has_kept_up(&self) -> bool {
+        // At a low rate, the last record alone can exceed the tolerance.
+        let tolerated = self.acked + 1;
+        self.unsent() == 0 && self.failed == 0 && tolerated * 100 >= self.due() * KEPT_UP_PERCENT
     }
 
     pub(super) fn record_sent(&mut self, intended: Instant, now: Instant) {
@@ -191,7 +191,7 @@ mod tests {
             (0..in_time).for_each(|_| outcome.record_result(window.start, window.start, None));
             (0..late).for_each(|_| outcome.record_result(window.start, window.end, None));
             outcome.record_unsent(unsent, SECOND);
-            assert_eq!(outcome.has_kept_up(1), expected, "{in_time} {late} {unsent}");
+            assert_eq!(outcome.has_kept_up(), expected, "{in_time} {late} {unsent}");
         }
     }
 }

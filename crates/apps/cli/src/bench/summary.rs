@@ -111,7 +111,7 @@ fn time(us: u64) -> String {
 /// The reasons why the figures do not describe a cluster that sustains the load.
 pub(super) fn warnings(load: &Load, outcome: &Outcome) -> Vec<String> {
     let mut warnings = Vec::new();
-    if load.rate != 0 && !outcome.has_kept_up(load.producers) {
+    if load.rate != 0 && !outcome.has_kept_up() {
         warnings.push(format!(
             "the cluster did not keep up: it acknowledged {} of the requested {} records/s; lower \
              --rate, or check that this machine has CPU time to spare",
