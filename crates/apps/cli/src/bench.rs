@@ -170,7 +170,7 @@ async fn measure(
 
     let reading = match &load.header {
         Some(header) => {
-            Some(reading::Reading::open(connect::client(global).await?, topic, header).await?)
+            Some(reading::Reading::open(&connect::client(global).await?, topic, header).await?)
         }
         None => None,
     };

@@ -114,7 +114,7 @@ pub(super) async fn run(
     let (mut total, usage) = tokio::try_join!(publishing, counting)?;
 
     // The send fails if there is no reader, or if it has failed, which is reported below.
-    let _ = published.send(());
+    let _ = published.send(total.due().saturating_sub(total.unsent() + total.failed));
     match wait_for_reader(&mut readers, load.drain).await {
         Ok(Some(mut latency_us)) => {
             latency_us.add(&total.unsent_us)?;
@@ -132,7 +132,9 @@ async fn wait_for_reader(
     drain: Duration,
 ) -> anyhow::Result<Option<Histogram<u64>>> {
     let joined = timeout(drain, readers.join_next()).await.ok();
-    let joined = joined.context("the reader did not reach the end of the topic within --drain")?;
+    let joined = joined.context(
+        "the reader did not get all records within --drain; an open transaction can cause that",
+    )?;
     joined.transpose()?.transpose()
 }
 
