@@ -13,6 +13,8 @@ use crate::output;
 
 /// How long a node may take to send its metrics.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The limit on the size of a node's metrics.
+const PAGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Sums over all nodes.
 #[derive(Clone, Copy, Debug)]
@@ -127,7 +129,9 @@ async fn fetch_metrics(address: &str) -> anyhow::Result<String> {
     stream.write_all(request.as_bytes()).await?;
 
     let mut response = String::new();
+    let mut stream = stream.take(PAGE_BYTES_MAX);
     stream.read_to_string(&mut response).await?;
+    ensure!(stream.limit() > 0, "the response has more than {PAGE_BYTES_MAX} bytes");
     let (head, body) = response.split_once("\r\n\r\n").context("not an HTTP response")?;
     ensure!(head.contains(" 200 "), "{}", head.lines().next().unwrap_or_default());
     Ok(body.to_owned())
