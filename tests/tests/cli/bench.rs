@@ -37,9 +37,11 @@ async fn no_way_to_end_a_run_leaves_its_topic() -> Result<()> {
     }
 
     // Nothing listens on this port, as on that of a node that is down.
-    let line = "bench --rate=10 --warmup=0s --duration=500ms --node-metrics=127.0.0.1:1 -o json";
+    let line = "bench --rate=10 --producers=3 --warmup=0s --duration=500ms --end-to-end \
+                --node-metrics=127.0.0.1:1 -o json";
     let ended = run(line).await?.good()?;
-    ensure!(ended.json()?["due"] == 5, "{ended:?}");
+    let result = ended.json()?;
+    ensure!(result["due"] == 5 && result["end_to_end_ms"]["read"] == 5, "{ended:?}");
     ensure!(ended.stderr.contains("omits what the nodes used"), "{ended:?}");
     ensure!(!topics().await?.contains("bench-"));
 
