@@ -23,6 +23,10 @@ pub use write::add_envelope;
 
 /// The type of the last event of a deleted stream. It has no data, and its key is the stream.
 pub const STREAM_DELETED: &str = "StreamDeleted";
+/// The header that marks a command. A fact does not have it.
+pub(crate) const KIND_HEADER: &str = "ce_eventkind";
+/// The value of [`KIND_HEADER`].
+pub(crate) const COMMAND_KIND: &str = "command";
 /// The start of the content type of every structured event.
 const STRUCTURED: &str = "application/cloudevents";
 /// The content type of a structured event in JSON.

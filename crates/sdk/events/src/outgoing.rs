@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quipu_client::{NewRecord, RecordHeader};
 
-use crate::envelope::{Envelope, EventId};
+use crate::envelope::{COMMAND_KIND, Envelope, EventId, KIND_HEADER};
 use crate::error::{BusError, REASON_CHARS_MAX, shorten};
-use crate::event::{Event, EventType};
+use crate::event::{Event, EventType, Kind};
 use crate::handled;
 
 /// An encoded event. It no longer depends on the event's Rust type.
@@ -77,9 +77,12 @@ impl Outgoing {
         source: &str,
     ) -> Result<(EventId, NewRecord), BusError> {
         let key = self.record_key();
-        let Self { envelope, headers, data, .. } = self;
+        let Self { event_type, envelope, headers, data, .. } = self;
         let mut record =
             envelope.write(NewRecord { key, ..NewRecord::new(topic, data) }, source)?;
+        if event_type.kind == Kind::Command {
+            record = record.header(KIND_HEADER, COMMAND_KIND);
+        }
         record.headers.extend(headers);
         Ok((envelope.id, record))
     }

@@ -233,8 +233,9 @@ impl Service {
         Self { start, ..self }
     }
 
-    /// What happens to an event whose type has no handler. Default: [`UnknownTypes::DeadLetter`] in
-    /// a topic from which the service handles a command, and [`UnknownTypes::Skip`] in the others.
+    /// What happens to an event whose type has no handler. Default: [`UnknownTypes::DeadLetter`]
+    /// for a command that a bus of the same service name has published, and for any event in a
+    /// topic from which the service handles a command. Otherwise it is [`UnknownTypes::Skip`].
     /// On a queue, the default is also a dead letter if the queue's `types` list the type, or if the
     /// publisher [waits for this queue](crate::Publish::handled_by).
     pub fn unknown_types(self, policy: UnknownTypes) -> Self {

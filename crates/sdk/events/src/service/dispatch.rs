@@ -13,7 +13,7 @@ use tracing::Instrument;
 
 use super::Service;
 use super::error::ServiceError;
-use crate::envelope::{AnyEvent, Meta, has_envelope};
+use crate::envelope::{AnyEvent, COMMAND_KIND, KIND_HEADER, Meta, has_envelope};
 use crate::error::{QUOTED_CHARS_MAX, shorten};
 use crate::event::{EventType, Kind};
 use crate::handled;
@@ -168,10 +168,14 @@ impl Dispatcher {
     fn handle_unknown(&self, attempt: &Attempt, meta: &Meta) -> Result<(), Nack> {
         let Meta { topic, partition, offset, .. } = meta;
         let event_type = shorten(&meta.event_type, QUOTED_CHARS_MAX);
-        // An unknown command must not be skipped, but the envelope does not state whether an event
-        // is a command. Assume that it is one if the service handles any command from this topic.
+        // An unknown command must not be skipped, but not every publisher marks its commands.
+        // Assume that an event is one if the service handles any command from this topic.
         let has_commands = self.types_of(topic).iter().any(|it| it.kind == Kind::Command);
+        // The service's own command may be a task whose handler was not added.
+        let is_own_command = attempt.header_text(KIND_HEADER) == Some(COMMAND_KIND)
+            && meta.source.as_deref() == Some(self.context.bus.service_name());
         let is_expected = has_commands
+            || is_own_command
             || self.listed_types.contains(&meta.event_type)
             || attempt.header_text(HANDLED_BY) == Some(&self.context.group);
         let is_deletion = meta.event_type == crate::envelope::STREAM_DELETED;
@@ -186,7 +190,8 @@ impl Dispatcher {
             }
             UnknownTypes::DeadLetter => {
                 let reason = format!(
-                    "type {event_type:?} has no handler: add one, and then redrive the event"
+                    "type {event_type:?} has no handler: add one and redrive the event, or change \
+                     Service::unknown_types"
                 );
                 Err(Nack::dead_letter(reason).with_error_type("unknown-type"))
             }

@@ -165,6 +165,36 @@ async fn an_unknown_type_becomes_a_dead_letter_on_request_and_among_commands() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_own_command_without_a_handler_becomes_a_dead_letter_but_an_own_fact_does_not() {
+    #[derive(Event, Serialize, Deserialize)]
+    #[event(topic = "cases", key = case, command)]
+    struct Archive {
+        case: String,
+    }
+
+    for (policy, expected) in [(None, vec![Some(2)]), (Some(UnknownTypes::Skip), Vec::new())] {
+        let broker = broker().await;
+        let bus = Bus::new(broker.client("court"));
+        let other_service = Bus::new(broker.client("police"));
+        let other_instance = Bus::new(broker.client("court"));
+        let mut service = Service::new(&bus).on(score);
+        if let Some(policy) = policy {
+            service = service.unknown_types(policy);
+        }
+        let _running = service.start();
+
+        bus.publish(Closed { case: "A-1".into() }).await.unwrap();
+        other_service.publish(Archive { case: "A-1".into() }).await.unwrap();
+        other_instance.publish(Archive { case: "A-1".into() }).await.unwrap();
+        bus.publish(filed(1)).await.unwrap();
+
+        assert_eq!(bus.next::<Scored>().await, Scored(1));
+        let letters = dead_letters(&bus, "cases.dlq").await;
+        assert_eq!(Vec::from_iter(letters.iter().map(|it| it.offset)), expected, "{policy:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unknown_type_stops_the_service_on_request_and_stays_unacknowledged() {
     let bus = bus().await;
     bus.publish(filed(1)).await.unwrap();
