@@ -20,8 +20,8 @@ use std::time::Duration;
 use anyhow::Context;
 use quipu_client::{Client, ErrorCode, NewTopic};
 use quipu_insight::text;
-use quipu_types::Acks;
 use quipu_types::limits::BATCH_BYTES_MAX;
+use quipu_types::{Acks, print_duration};
 use tokio::time::Instant;
 
 use crate::args::{BenchArgs, Format, Global};
@@ -109,12 +109,13 @@ fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
             return Err(Failure::usage(format!("--{flag} must be more than 0")));
         }
     }
+    let phase_limit = print_duration(PHASE_MAX.as_secs() * 1_000);
     for (flag, is_too_high, limit) in [
         ("record-bytes", record_bytes > BATCH_BYTES_MAX, text::bytes(BATCH_BYTES_MAX as u64)),
         ("producers", args.producers > PRODUCERS_MAX, PRODUCERS_MAX.to_string()),
-        ("warmup", warmup > PHASE_MAX, "30d".to_owned()),
-        ("duration", duration > PHASE_MAX, "30d".to_owned()),
-        ("drain", drain > PHASE_MAX, "30d".to_owned()),
+        ("warmup", warmup > PHASE_MAX, phase_limit.clone()),
+        ("duration", duration > PHASE_MAX, phase_limit.clone()),
+        ("drain", drain > PHASE_MAX, phase_limit),
     ] {
         if is_too_high {
             return Err(Failure::usage(format!("--{flag} must be at most {limit}")));
