@@ -110,8 +110,8 @@ pub(super) async fn run(
         }
         anyhow::Ok(total)
     };
-    let counting = async { Ok(nodes::usage_during(window, metrics_addresses).await) };
-    let (mut total, usage) = tokio::try_join!(publishing, counting)?;
+    let node_usage = async { Ok(nodes::usage_during(window, metrics_addresses).await) };
+    let (mut total, usage) = tokio::try_join!(publishing, node_usage)?;
 
     // The send fails if there is no reader, or if it has failed, which is reported below.
     let _ = published.send(total.due().saturating_sub(total.unsent() + total.failed));
@@ -162,6 +162,7 @@ async fn produce(
         .map_err(|error| Failure::usage(format!("--batch-bytes or --linger: {error}")))?;
 
     let (sender, receiver) = mpsc::channel(DELIVERIES_MAX);
+    // Count in a separate task, so that sending does not delay the measurement of each latency.
     let mut counting = JoinSet::new();
     counting.spawn(count_deliveries(receiver, window, acked));
 
