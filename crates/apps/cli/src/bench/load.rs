@@ -114,7 +114,7 @@ pub(super) async fn run(
     let (mut total, usage) = tokio::try_join!(publishing, node_usage)?;
 
     // The send fails if there is no reader, or if it has failed, which is reported below.
-    let _ = published.send(total.due().saturating_sub(total.unsent() + total.failed));
+    let _ = published.send(total.readable());
     match wait_for_reader(&mut readers, load.drain).await {
         Ok(Some(mut latency_us)) => {
             latency_us.add(&total.unsent_us)?;

@@ -86,6 +86,12 @@ impl Outcome {
         self.unsent_us.len()
     }
 
+    /// The number of records of the window that a reader can expect. It is a lower bound, because a
+    /// failed record may be stored, or may belong to the warm-up.
+    pub(super) fn readable(&self) -> u64 {
+        self.due().saturating_sub(self.unsent() + self.failed)
+    }
+
     /// Whether the cluster sustained the requested rate.
     pub(super) fn has_kept_up(&self) -> bool {
         // At a low rate, the last record alone can exceed the tolerance.
