@@ -16,7 +16,9 @@ use super::{Bar, open, parse_at};
 use crate::args::{Format, Global, RestoreArgs};
 use crate::confirm::confirm;
 use crate::connect;
-use crate::exit::{CONFLICT, DENIED, Failure, INCOMPLETE, NOT_FOUND, USAGE, code_of};
+use crate::exit::{
+    CONFLICT, DENIED, Failure, INCOMPLETE, NOT_FOUND, USAGE, code_of, unless_interrupted,
+};
 use crate::output::{self, counted};
 use crate::start_point::time;
 
@@ -111,13 +113,10 @@ fn request(args: &RestoreArgs) -> Result<Request> {
 
 async fn restore(plan: &mut Plan) -> Result<()> {
     let bar = Bar::bytes("restoring");
-    let result = tokio::select! {
-        result = bar.during(Box::pin(plan.run(&bar))) => result,
-        () = quipu_client::stop_signal() => Err(Error::Interrupted.into()),
-    };
+    let restoring = async { bar.during(Box::pin(plan.run(&bar))).await.map_err(with_exit_code) };
+    let result = unless_interrupted(Error::Interrupted.to_string(), restoring).await;
     drop(bar);
 
-    let result = result.map_err(with_exit_code);
     // Omit the advice after a conflict. It says how to abandon the restore by deleting the topic,
     // but the conflicting topic may be another one that is in use.
     if result.as_ref().is_err_and(|error| code_of(error) != CONFLICT) {
