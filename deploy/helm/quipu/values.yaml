@@ -281,7 +281,7 @@ topology:
 rules: {}
 # -- Files of sinks by name: `{file}`.
 sinks: {}
-# -- Outbox relays by name: `{postgres, topics, timeout}`.
+# -- Outbox relays by name: `{postgres, topics, timeout, keep}`.
 outbox: {}
 
 archive:

@@ -5,6 +5,7 @@
 mod billing;
 mod pooler;
 pub(super) mod postgres;
+mod republish;
 
 use std::fs;
 use std::time::Duration;

@@ -38,8 +38,8 @@ pub enum DatabaseError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
-        "the database has no table quipu_outbox or no table quipu_outbox_lease: run the output of \
-         `quipu outbox schema` in it"
+        "the database lacks the table quipu_outbox, quipu_outbox_published or quipu_outbox_lease: \
+         run the output of `quipu outbox schema` in it"
     )]
     NoTable,
     #[error(
@@ -49,6 +49,17 @@ pub enum DatabaseError {
     StatementPooling,
     #[error("the lease has expired, and another relay has taken over")]
     LeaseLost,
+    #[error(
+        "the outbox was published to another cluster, {former_id}, so this one may lack events: \
+         run `quipu outbox republish --since TIME` with the time that the restore has printed, or \
+         with 0s if no event is missing"
+    )]
+    ClusterChanged { former_id: String },
+    #[error(
+        "a relay is active: stop all relays, and wait for the --timeout of one that has not \
+         stopped cleanly"
+    )]
+    RelayActive,
     #[error("PostgreSQL denies access: {0}")]
     Denied(String),
     #[error("the connection to PostgreSQL failed: {0}")]

@@ -6,7 +6,7 @@
 //! that cycles through the older rows, a page at a time. The sweep alone finds every row.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -33,6 +33,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 const REMINDER: Duration = Duration::from_secs(30);
 /// How often the backlog is measured.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between two passes that prune the published rows. A pass first reads the index entries
+/// of all rows that were pruned since the last vacuum, so passes must be rare.
+const PRUNING_INTERVAL: Duration = Duration::from_secs(300);
 /// The producer's delivery timeout. It bounds how long the batch of an unavailable topic occupies a
 /// part of [`TOTAL_BYTES`]. A slow link must transfer all of those bytes within it, because rows
 /// that time out are published again.
@@ -49,13 +52,17 @@ const TOTAL_BYTES: usize = 32 << 20;
 
 /// Relays rows until `stop` resolves. Dropping the future loses no row.
 ///
+/// Each published row stays in `quipu_outbox_published` for the time `keep`.
+///
 /// `state` is ready while the relay is connected to PostgreSQL, whether it is active or stands by.
 ///
 /// # Errors
-/// Only if the first connection fails. Later failures are logged and retried.
+/// Only if the first connection fails, or if the outbox was published to another cluster. Later
+/// failures are logged and retried.
 pub async fn run(
     client: &Client,
     database: &Database,
+    keep: Duration,
     state: &watch::Sender<ServiceState>,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
@@ -68,7 +75,7 @@ pub async fn run(
         .expect("the settings are valid");
 
     let table = Table::open(database).await?;
-    let lease = Lease::new(&table.connection).await?;
+    let lease = Lease::new(&table.connection, client.cluster_id().unwrap_or_default()).await?;
     let status = Status(state);
 
     let mut first_table = Some(table);
@@ -78,7 +85,7 @@ pub async fn run(
             None => Table::open(database).await?,
         };
         stand_by(&table, &lease, status).await?;
-        Relay::new(&table, &lease, &producer).run(status).await?;
+        Relay::new(&table, &lease, &producer).run(keep, status).await?;
         lease.release(&table.connection).await
     };
 
@@ -181,6 +188,33 @@ impl Monitor {
     }
 }
 
+/// Deletes the rows that were published more than `keep` ago, one page per poll.
+struct Pruner {
+    keep: Duration,
+    pass: Timer,
+    /// Where the pass continues.
+    position: SystemTime,
+}
+
+impl Pruner {
+    fn new(keep: Duration) -> Self {
+        Self { keep, pass: Timer::due_now(PRUNING_INTERVAL), position: SystemTime::UNIX_EPOCH }
+    }
+
+    async fn poll(&mut self, table: &Table) -> Result<()> {
+        if !self.pass.is_due() {
+            return Ok(());
+        }
+
+        let next = table.prune(self.position, self.keep).await?;
+        self.position = next.unwrap_or(SystemTime::UNIX_EPOCH);
+        if next.is_none() {
+            self.pass.restart();
+        }
+        Ok(())
+    }
+}
+
 /// Limits how often something is done.
 #[derive(Clone, Copy)]
 struct Timer {
@@ -248,13 +282,15 @@ impl<'a> Relay<'a> {
         }
     }
 
-    async fn run(mut self, status: Status<'_>) -> Result<()> {
+    async fn run(mut self, keep: Duration, status: Status<'_>) -> Result<()> {
         let mut scan_at = Instant::now();
         let mut monitor = Monitor::new();
+        let mut pruner = Pruner::new(keep);
 
         while !status.is_stopping() {
             self.renew_lease().await?;
             monitor.poll(self.table).await?;
+            pruner.poll(self.table).await?;
 
             self.forget_stalled();
             if self.heads.len() < PAGE_ROWS && scan_at <= Instant::now() {
@@ -376,7 +412,7 @@ impl<'a> Relay<'a> {
             metrics::add(metrics::PUBLISHED, outcome.stored.len());
             // Queue the next row of each key only if a scan has already passed it. If newer rows
             // were queued too, busy keys could keep the relay from ever scanning for other keys.
-            for head in self.table.delete(&outcome.stored).await? {
+            for head in self.table.mark_published(&outcome.stored).await? {
                 if head.n <= self.newest_scanned {
                     self.heads.insert(head.n, head);
                 }

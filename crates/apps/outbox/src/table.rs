@@ -1,5 +1,7 @@
 //! The relay's statements. Each reads a bounded number of rows, however many are blocked.
 
+use std::time::{Duration, SystemTime};
+
 use bytes::Bytes;
 use quipu_types::limits::BATCH_BYTES_MAX;
 use tokio_postgres::types::Type;
@@ -9,6 +11,13 @@ use crate::row::{Payload, Rejection, Row};
 
 /// The most rows that one scan reads, and that one topic has in flight.
 pub(crate) const PAGE_ROWS: usize = 1_000;
+/// The columns that a row keeps when it moves to `quipu_outbox_published` and back.
+pub(crate) const COLUMNS: &str = "n, id, topic, key, headers, payload, created_at";
+/// The most rows that one statement prunes. It exceeds the rows that the relay can publish between
+/// two such statements, so that pruning keeps up.
+const PRUNED_ROWS_MAX: usize = 5_000;
+/// The stored size of the rows at which a statement prunes no further row.
+const PRUNED_BYTES_MAX: usize = 64 << 20;
 /// The most rows that are counted for the metrics.
 const COUNTED_ROWS_MAX: usize = 100_000;
 /// Whether the row `o` may be published. It must have no error, and its key no earlier row.
@@ -47,7 +56,7 @@ pub(crate) struct Backlog {
     pub(crate) oldest_age_seconds: f64,
 }
 
-/// A connection to the table `quipu_outbox`.
+/// A connection to the tables `quipu_outbox` and `quipu_outbox_published`.
 pub(crate) struct Table {
     pub(crate) connection: Connection,
 }
@@ -65,7 +74,8 @@ impl Table {
     async fn check_access(&self) -> Result<()> {
         let any_topic = "";
         self.load(any_topic, &[]).await?;
-        self.delete(&[]).await?;
+        self.mark_published(&[]).await?;
+        self.prune(SystemTime::UNIX_EPOCH, Duration::MAX).await?;
         Ok(())
     }
 
@@ -114,16 +124,52 @@ impl Table {
         rows.into_iter().map(|row| parse_row(&row)).collect()
     }
 
-    /// Deletes rows, and returns the next row of each of their keys.
-    pub(crate) async fn delete(&self, numbers: &[i64]) -> Result<Vec<Head>> {
+    /// Moves rows to `quipu_outbox_published`, and returns the next row of each of their keys.
+    pub(crate) async fn mark_published(&self, numbers: &[i64]) -> Result<Vec<Head>> {
         let sql = format!(
-            "WITH o AS (DELETE FROM quipu_outbox WHERE n = ANY($1) RETURNING n, topic, key)
+            "WITH o AS (DELETE FROM quipu_outbox WHERE n = ANY($1) RETURNING {COLUMNS}),
+            kept AS (INSERT INTO quipu_outbox_published ({COLUMNS}) SELECT {COLUMNS} FROM o)
             SELECT successor.* FROM o, LATERAL (
                 SELECT n, topic, {SIZE} FROM quipu_outbox
                 WHERE topic = o.topic AND key BETWEEN o.key AND o.key AND n > o.n
                 ORDER BY key, n LIMIT 1) successor"
         );
         parse_heads(&self.connection.query(&sql, &[(&numbers, Type::INT8_ARRAY)]).await?)
+    }
+
+    /// Deletes one page of the rows that were published at or after `start`, and more than `keep`
+    /// ago. Returns the start of the next page, unless this was the last.
+    pub(crate) async fn prune(
+        &self,
+        start: SystemTime,
+        keep: Duration,
+    ) -> Result<Option<SystemTime>> {
+        // Locked rows are skipped, because an open transaction would otherwise block the relay.
+        let sql = format!(
+            "WITH page AS (
+                SELECT ctid AS place, published_at,
+                    pg_column_size(headers) + coalesce(pg_column_size(payload), 0) AS bytes
+                FROM quipu_outbox_published WHERE published_at >= $1
+                    AND published_at < to_timestamp(greatest(date_part('epoch', now()) - $2, 0))
+                ORDER BY published_at LIMIT {PRUNED_ROWS_MAX} FOR UPDATE SKIP LOCKED),
+            summed AS (SELECT *, sum(bytes) OVER (ROWS UNBOUNDED PRECEDING) AS total FROM page),
+            chosen AS (SELECT * FROM summed WHERE total - bytes < {PRUNED_BYTES_MAX}),
+            deleted AS (
+                DELETE FROM quipu_outbox_published
+                WHERE ctid = ANY(ARRAY(SELECT place FROM chosen))),
+            recorded AS (
+                UPDATE quipu_outbox_lease
+                SET pruned_until = greatest(pruned_until, (SELECT max(published_at) FROM chosen))
+                WHERE outbox = 'quipu_outbox'::regclass::oid AND EXISTS (SELECT FROM chosen))
+            SELECT max(published_at) FROM chosen
+            HAVING count(*) = {PRUNED_ROWS_MAX} OR max(total) >= {PRUNED_BYTES_MAX}"
+        );
+        let seconds = keep.as_secs_f64();
+        let rows = self
+            .connection
+            .query(&sql, &[(&start, Type::TIMESTAMPTZ), (&seconds, Type::FLOAT8)])
+            .await?;
+        Ok(rows.first().map(|row| row.try_get(0)).transpose()?)
     }
 
     /// Sets the `error` of rows.

@@ -82,6 +82,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         "recovered as cluster {cluster}. Now start the recovered nodes, restart services that \
          were connected to the old cluster{further_steps}"
     ));
+    output::note("if you use an outbox, run quipu outbox republish before you start its relays");
     // The surviving metadata may be older than the archive.
     output::note(
         "if the cluster has an archive, run quipu archive verify, and then quipu archive claim",

@@ -33,7 +33,7 @@ use serde::de::DeserializeOwned;
 const NOT_COVERED: [&str; 6] = [
     "events with other keys, in other topics, or published after the start",
     "backups, until they are pruned",
-    "exports, what sinks have delivered, and the copies of consumers",
+    "exports, what sinks have delivered, and the copies of consumers and outboxes",
     "batches that cannot be decoded",
     "quarantine/ in a data directory, and the disks of removed nodes",
     "free disk blocks",

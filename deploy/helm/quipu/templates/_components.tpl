@@ -48,7 +48,7 @@
 - {{ print "--topic=" . | quote }}
 {{- end }}
 {{- end }}
-{{- range $flag, $value := pick . "group" "from" "timeout" }}
+{{- range $flag, $value := pick . "group" "from" "timeout" "keep" }}
 - {{ printf "--%s=%s" $flag $value | quote }}
 {{- end }}
 - --wait

@@ -171,3 +171,4 @@ outbox:
     postgres: {secret: shop}
     topics: [fees, shop.*]
     timeout: 30s
+    keep: 7d

@@ -20,7 +20,7 @@ pub(super) const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-pub(super) const WITHOUT_CONNECTION: [&str; 25] = [
+pub(super) const WITHOUT_CONNECTION: [&str; 26] = [
     "backup keygen",
     "backup list",
     "backup prune",
@@ -40,6 +40,7 @@ pub(super) const WITHOUT_CONNECTION: [&str; 25] = [
     "metrics",
     "node drain --local",
     "node health --local",
+    "outbox republish",
     "outbox schema",
     "recover",
     "rules check",

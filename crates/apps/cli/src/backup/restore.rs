@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use quipu_backup::restore::{Plan, PlannedTopic, Request, RestoreError, Scope};
 use quipu_backup::{Error, Loss};
-use quipu_client::Client;
+use quipu_client::{Client, TimestampMs};
 use quipu_insight::text::{bytes, duration};
 use quipu_types::ErrorCode;
 use quipu_types::dead_letters::GROUP;
@@ -24,6 +24,8 @@ use crate::start_point::time;
 
 /// How many end offsets share a row of the final table.
 const PARTITIONS_PER_ROW: usize = 12;
+/// How long before the backup point an outbox is republished, because PostgreSQL has its own clock.
+const OUTBOX_MARGIN_MS: i64 = 5 * 60_000;
 const DENIAL_ADVICE: &str = "restore as a user such as admin; the job of the Helm chart does so \
                              with restoring=true, or with backup.admin=true for one topic";
 
@@ -224,9 +226,11 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     // A backup does not record whether a relay published to a topic. A copy under another name
     // replaces no topic.
     if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
-        output::note(
-            "without later events, including any from an outbox, whose relay has deleted their rows",
-        );
+        output::note(&format!(
+            "without later events; for those from an outbox, stop its relays before the restore, \
+             and run `{}` after it",
+            republish_command(plan)
+        ));
     }
 
     note_losses(&plan.losses);
@@ -234,6 +238,16 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         output::note(&format!("warning: {warning}"));
     }
     Ok(())
+}
+
+fn republish_command(plan: &Plan) -> String {
+    let point = plan.manifest.clock.unwrap_or(plan.manifest.taken_at);
+    let since = time(TimestampMs::new(point.get().saturating_sub(OUTBOX_MARGIN_MS)));
+    let command = format!("quipu outbox republish --since {since}");
+    match &plan.request.scope {
+        Scope::Cluster => command,
+        Scope::Topic { target, .. } => format!("{command} --topic {target}"),
+    }
 }
 
 fn row(topic: &PlannedTopic) -> Vec<String> {
