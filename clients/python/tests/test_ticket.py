@@ -61,6 +61,20 @@ def test_a_due_event_cannot_be_cancelled_and_no_ticket_is_logged(bus, topic, wai
     assert ticket.split("~")[3] not in caplog.text
 
 
+def test_only_a_ticket_that_names_a_topic_is_final(cluster, bus, topic, wait_for_delayed, lose_response):
+    alias = f"{topic}.alias"
+    cluster.quipu("topic", "alias", alias, topic)
+    direct = bus.publish({}, topic=alias, after=3600)
+    lose_response()
+    retried = bus.publish({}, topic=alias, after=3600)
+    wait_for_delayed(3)
+
+    bus.cancel(direct.ticket)
+    error = pytest.raises(QuipuError, bus.cancel, retried.ticket).value
+    assert (error.code, error.status) == ("INVALID_ALIAS", 400)
+    wait_for_delayed(0)
+
+
 def test_a_repeat_in_a_store_has_no_ticket(bus, api, topic):
     api("PUT", route(topic, "queues", "mail"), params={"create": True, "store": True})
     first, repeat = (bus.publish({}, topic=topic, key="ana", id="R-1", after=3600) for _ in range(2))

@@ -329,7 +329,8 @@ paths:
       summary: Cancel a delayed event
       description: >-
         The status is 409 if it is too late: the event may be delivered, or has been, unless it was cancelled before.
-        It is 400 for a damaged ticket. Needs `publish` on its topic, and is safe to repeat.
+        It is 400 for a damaged ticket, and for one that names an alias, whose cancellation is not final.
+        Needs `publish` on its topic, and is safe to repeat.
       parameters:
         - { name: ticket, in: path, required: true, schema: { type: string } }
       responses:

@@ -2,12 +2,15 @@
 //! its partition.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::queue::{DUE_HEADER, NewQueue, SettleOutcome, Ticket};
 use quipu_client::{Client, ErrorCode, NewRecord, NewTopic, Start};
-use quipu_testkit::{Cluster, ClusterOptions, replicas, until};
+use quipu_events::{Bus, Event};
+use quipu_testkit::{Cluster, ClusterOptions, SharedCluster, replicas, until};
 use quipu_types::{TimestampMs, key_hash};
+use serde::{Deserialize, Serialize};
 
 use super::cluster::{QUEUE, TOPIC, move_to, publish};
 use super::crowds::{WAIT, has_only, receive};
@@ -232,5 +235,38 @@ async fn retention_renews_a_cancellation_and_the_last_events_do_not_count_it() -
     })
     .await?;
     ensure!(offset_of(Start::Latest).await? > markers_end + 5, "no marker was appended");
+    Ok(())
+}
+
+#[derive(Event, Serialize, Deserialize)]
+#[event(topic = "reminders")]
+struct ReminderDue {}
+
+#[tokio::test]
+async fn a_cancellation_succeeds_only_if_no_change_of_an_alias_can_undo_it() -> Result<()> {
+    let cluster = Box::pin(SharedCluster::join()).await?;
+    let client = cluster.client().await?;
+    let (admin, queues) = (client.admin(), client.queues());
+    let bus = Bus::new(client.clone()).topic_prefix(cluster.topic());
+    let alias = bus.prefixed("reminders").into_owned();
+    let topic = format!("{alias}-1");
+    admin.create_topic(NewTopic::new(&topic).partitions(1)).await?;
+    queues.declare(NewQueue::new(&topic, QUEUE)).await?;
+    admin.set_alias(&alias, [topic.as_str()]).await?;
+
+    let (record, delay) = (NewRecord::new(alias.as_str(), ""), Duration::from_hours(1));
+    let delayed = bus.publish(ReminderDue {}).delayed(delay)?;
+    let not_final = Some(ErrorCode::InvalidAlias);
+    let cases = [
+        ("after", Box::pin(bus.publish(ReminderDue {}).after(delay)).await?, &topic, None),
+        ("delay", Box::pin(queues.delay(record.clone(), delay)).await?.1, &topic, None),
+        ("delayed", delayed.ticket().clone(), &alias, not_final),
+        ("new", Ticket::new(&record, delayed.ticket().due()), &alias, not_final),
+    ];
+    for (way, ticket, name, code) in cases {
+        assert_eq!(&*ticket.topic, name.as_str(), "{way}");
+        let result = Box::pin(queues.cancel(&ticket)).await.map_err(|error| error.code());
+        assert_eq!(result.err(), code.map(Some), "{way}");
+    }
     Ok(())
 }

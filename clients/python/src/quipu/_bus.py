@@ -149,7 +149,8 @@ class AsyncBus:
             timeout: The seconds for all attempts and pauses.
 
         Raises:
-            QuipuError: With the code `TOO_LATE` if the event is already due.
+            QuipuError: With the code `TOO_LATE` if the event is already due, or `INVALID_ALIAS` if the ticket
+                names an alias, so that only the copies in its current topics are withdrawn.
             ValueError: The ticket is damaged. Nothing is sent.
         """
         check_ticket(ticket)

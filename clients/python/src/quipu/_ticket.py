@@ -43,6 +43,11 @@ def ticket_text(topic: str, key: str | None, due_ms: int, secret: bytes) -> str:
     return with_checksum(f"{topic}~{place}~{due_ms}~{secret.hex()}")
 
 
+def with_topic(ticket: Ticket, topic: str) -> Ticket:
+    _, place, due_ms, secret, _ = ticket.rsplit("~", 4)
+    return Ticket(with_checksum(f"{topic}~{place}~{due_ms}~{secret}"))
+
+
 def with_checksum(body: str) -> str:
     return f"{body}~{key_hash(body):08x}"
 

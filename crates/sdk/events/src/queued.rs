@@ -1,6 +1,7 @@
 //! What a publisher can do if its topic has a queue: delay an event, cancel it, or wait until it is
 //! handled.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::queue::{Due, Ticket};
@@ -73,7 +74,8 @@ impl Publish {
     }
 
     /// Delays the event by a `Duration` or until a `SystemTime`, and draws its ticket. It does not
-    /// contact the cluster, so the ticket can be stored before the event is published.
+    /// contact the cluster, so the ticket can be stored before the event is published. If the
+    /// event's topic is an alias, the ticket names that alias, and [`Bus::cancel`] fails.
     ///
     /// # Errors
     /// If the event cannot be encoded.
@@ -97,11 +99,14 @@ impl Publish {
             return Err(quipu_client::Error::invalid(why).into());
         }
 
-        let Delayed { event: Self { bus, event, .. }, ticket, .. } = self.delayed(due)?;
+        let Delayed { event: Self { bus, event, .. }, mut ticket, .. } = self.delayed(due)?;
         let client = bus.client();
         Box::pin(client.queues().due_time(&ticket.topic, due)).await?;
-        let (id, record) = bus.prepare_record(event?).await?;
+        let (id, mut record) = bus.prepare_record(event?).await?;
         let topic = framework::topic(client, &ticket.topic).await?;
+        // An alias can change, so the ticket and the record name its current topic.
+        ticket.topic = Arc::clone(&topic.name);
+        record.topic = Arc::clone(&topic.name);
 
         let producer = client.default_producer()?;
         let record = producer.submit(ticket.spread(record, &topic, client.now())).await?;
@@ -134,6 +139,8 @@ impl Bus {
     ///
     /// # Errors
     /// `TOO_LATE` if it is due: it may be delivered, or has been, unless it was cancelled before.
+    /// `INVALID_ALIAS` if the ticket names an alias: it is cancelled in the alias's current topics,
+    /// but not in a topic that the alias had before or gains later.
     pub async fn cancel(&self, ticket: &Ticket) -> Result<(), BusError> {
         Ok(Box::pin(self.client().queues().cancel(ticket)).await?)
     }

@@ -14,7 +14,7 @@ from .. import _metrics
 from .._calls.io import on_loop, sleep
 from .._calls.nodes import FIRST_PAUSE, Nodes, retrying, route
 from .._errors import QuipuError, log
-from .._ticket import Ticket
+from .._ticket import Ticket, with_topic
 from .._time import Deadline, duration
 from . import lane
 from .envelope import Message, Record
@@ -110,6 +110,13 @@ class Entry:
         self.record = record
         self.line = pydantic_core.to_json(record.document()) + b"\n"
         self._may_be_stored = False
+
+    def confirm(self, stored: Mapping[str, Any]) -> None:
+        record = self.record
+        # An alias can change, so the ticket names the topic, unless an earlier attempt may have reached another.
+        if record.ticket is not None and not self._may_be_stored:
+            record = replace(record, ticket=with_topic(record.ticket, stored.get("topic", record.topic)))
+        self.result = Published.of(record, stored)
 
     def fail(self, problem: dict[str, Any]) -> QuipuError:
         error = QuipuError(problem)
@@ -217,7 +224,7 @@ async def send_some(destination: Destination, pending: deque[Entry], deadline: D
         if result is None:
             again.append(entry)
         elif "error" not in result:
-            entry.result = Published.of(entry.record, result)
+            entry.confirm(result)
         elif (error := entry.fail(result["error"])).is_transient:
             again.append(entry)
             transient = error

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quipu_client::queue::{Declared, NewQueue, Ticket};
-use quipu_client::{NewTopic, Receipt, Start};
+use quipu_client::{ErrorCode, NewTopic, Receipt, Start};
 use quipu_insight::queues;
 use quipu_types::queue::Handling;
 use serde_json::{Value, json};
@@ -96,6 +96,12 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
 
 pub(super) async fn cancel(call: Call) -> Result<Response> {
     let ticket: Ticket = call.name.parse()?;
-    call.session.client.queues().cancel(&ticket).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    match call.session.client.queues().cancel(&ticket).await {
+        Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
+        // Its unknown effect would give the status 504, which clients retry.
+        Err(error) if error.code() == Some(ErrorCode::InvalidAlias) => {
+            Err(Problem::from(error).status(StatusCode::BAD_REQUEST))
+        }
+        Err(error) => Err(error.into()),
+    }
 }

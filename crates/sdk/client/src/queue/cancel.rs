@@ -19,6 +19,8 @@ impl Queues {
     ///
     /// # Errors
     /// `TOO_LATE` if it is due: it may be delivered, or has been, unless it was cancelled before.
+    /// `INVALID_ALIAS` if the ticket names an alias: it is cancelled in the alias's current topics,
+    /// but not in a topic that the alias had before or gains later.
     /// After any other error, some copies may not be cancelled.
     pub async fn cancel(&self, ticket: &Ticket) -> Result<()> {
         if let Some(topic) = self.shared.view.topic(&ticket.topic) {
@@ -38,7 +40,9 @@ impl Queues {
             };
             Box::pin(cancelling).await.map_err(|error| after_progress(error, done > 0))?;
         }
-        Ok(())
+
+        let is_alias = !names.contains(&ticket.topic);
+        if is_alias { Err(not_final(&ticket.topic, &names)) } else { Ok(()) }
     }
 
     /// The topics that a name stands for. The cache could lack the newest topic of an alias.
@@ -126,6 +130,17 @@ impl Queues {
         }
         Ok(cancelled)
     }
+}
+
+/// The error for a ticket that names an alias. See `docs/adr/2027-01-03-tickets-name-topics.md`.
+fn not_final(alias: &str, topics: &[Arc<str>]) -> Error {
+    let topics = topics.join(", ");
+    let text = format!(
+        "the ticket names the alias {alias}, so the event is cancelled only in {topics}, and may \
+         still be delivered from a topic that the alias had before or gains later: name a topic in \
+         the events that you may cancel"
+    );
+    Error::local(ErrorCode::InvalidAlias, text).with_unknown_effect()
 }
 
 fn is_not_pending(error: &Error) -> bool {

@@ -22,7 +22,8 @@ use crate::{Error, Result};
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Ticket {
-    /// The record's topic, or an alias of it. Change it to cancel a copy in another topic.
+    /// The record's topic. Change it to cancel a copy in another topic. If it is an alias, no
+    /// cancellation is final, and [`Queues::cancel`](super::Queues::cancel) reports that.
     pub topic: Arc<str>,
     /// The record's partition is this number modulo a partition count that the topic has had.
     place: u32,
