@@ -16,6 +16,7 @@ use futures::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use parking_lot::Mutex;
+use quipu_types::slices;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -114,7 +115,7 @@ impl EncodedMessage {
         let small_bytes: usize = lengths.filter(|bytes| *bytes < SHARED_BYTES_MIN).sum();
         // The parts may be slices of one buffer. A shared part keeps all of it allocated, so the
         // copied parts are then in memory twice.
-        let may_share = small_bytes <= length / 8;
+        let may_share = slices::may_share(length - small_bytes, length);
         let copied_bytes = if may_share { small_bytes } else { length };
 
         let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + copied_bytes);

@@ -35,6 +35,7 @@ mod raft;
 pub mod record;
 pub mod schema;
 mod security;
+pub mod slices;
 mod start_history;
 pub mod stream;
 mod text;

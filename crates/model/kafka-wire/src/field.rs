@@ -180,8 +180,6 @@ impl Sequence for Records {
 
     fn write_with_length(&self, writer: &mut Writer) {
         writer.write_length(Self::PREFIX, Some(self.0.iter().map(Bytes::len).sum()));
-        for buffer in &self.0 {
-            writer.share(buffer);
-        }
+        writer.share_slices(&self.0);
     }
 }

@@ -132,3 +132,19 @@ impl Buf for Frame {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::writer::Writer;
+
+    #[test]
+    fn a_large_frame_has_no_unused_capacity() {
+        let mut writer = Writer::new(0);
+        for _ in 0..40 {
+            writer.copy(&[7; 1_000]);
+        }
+
+        let buffer = writer.finish().buffers.pop_front().unwrap().try_into_mut().unwrap();
+        assert_eq!(buffer.capacity(), buffer.len());
+    }
+}

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use quipu_compression::{compress, decompress};
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchBuilder, BatchHeader, Record, ValidatedBatch};
+use quipu_types::slices::copy_if_sparse;
 use quipu_types::transaction::{Enlistment, TransactionKey, TransactionResult};
 use quipu_types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, ShardId, TimestampMs};
 
@@ -38,9 +39,9 @@ pub fn has_gaps(buffers: &[Bytes]) -> bool {
         .any(|(header, _)| header.has_gaps() || header.is_queue_marker())
 }
 
-/// Returns the batches of a fetch at the offset `from` without gaps. Batches that have no gaps are
-/// not copied, and those that have no record at or after `from` are omitted. If the last batch is
-/// omitted, a record that the application does not see lets the client advance.
+/// Returns the batches of a fetch at the offset `from` without gaps. Batches that have no record at
+/// or after `from` are omitted. If the last batch is omitted, a record that the application does
+/// not see lets the client advance.
 ///
 /// `budget_bytes` is the number of decompressed bytes that may still be rewritten. Once it is 0,
 /// the result ends before the next batch with gaps, and the client fetches the rest later.
@@ -55,6 +56,7 @@ pub fn remove_gaps(
 ) -> Result<Vec<Bytes>, GapsError> {
     let mut parts = Vec::new();
     let mut omitted_last = None;
+    let mut rewritten_bytes = 0;
     for (header, bytes) in buffers.iter().flat_map(batches) {
         let part = if header.is_empty() || header.is_queue_marker() {
             None
@@ -63,11 +65,16 @@ pub fn remove_gaps(
         } else if *budget_bytes == 0 {
             break;
         } else {
+            rewritten_bytes += bytes.len();
             rewrite(bytes, from, budget_bytes).map_err(GapsError)?
         };
         omitted_last = part.is_none().then_some(header);
         parts.extend(part);
     }
+
+    // The unchanged batches may share a buffer with the originals of the rewritten ones.
+    let stored_bytes: usize = buffers.iter().map(Bytes::len).sum();
+    copy_if_sparse(&mut parts, stored_bytes - rewritten_bytes, stored_bytes);
 
     let Some(omitted) = omitted_last else { return Ok(parts) };
     match markers {
@@ -291,6 +298,20 @@ mod tests {
             assert_eq!((header.codec(), header.record_count), (Some(codec), 2));
             let records = decompress(codec, &batch.slice(HEADER_BYTES..), 1 << 20).unwrap();
             assert_eq!(records, plain[HEADER_BYTES..], "{codec}");
+        }
+    }
+
+    #[test]
+    fn a_result_with_many_rewritten_batches_does_not_keep_the_originals() {
+        let whole = compacted(&[0, 1, 2, 3, 4, 5], Codec::None);
+        let thinned = compacted(&[0, 1, 2, 3, 4], Codec::None);
+        for (whole_count, is_copy) in [(2, true), (8, false)] {
+            let stored = [Bytes::from([&whole.repeat(whole_count)[..], &thinned[..]].concat())];
+            let mut budget = usize::MAX;
+            let parts = remove_gaps(&stored, Offset::ZERO, MarkerHandling::Skips, &mut budget);
+
+            assert_eq!(stored[0].is_unique(), is_copy, "{whole_count} whole batches");
+            assert_eq!(parts.unwrap()[0], whole);
         }
     }
 

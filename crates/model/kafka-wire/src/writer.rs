@@ -1,6 +1,7 @@
 //! Writes the primitive types of the protocol into a frame, without copying large byte strings.
 
 use bytes::Bytes;
+use quipu_types::slices::may_share;
 
 use crate::Frame;
 use crate::frame::LENGTH_BYTES;
@@ -9,6 +10,9 @@ use crate::reader::Prefix;
 /// Minimum length of a byte string that a frame shares instead of copying it. For a shorter one,
 /// the copy is cheaper than another buffer in a vectored write.
 const SHARED_BYTES_MIN: usize = 2 << 10;
+/// A frame with more capacity than this releases the unused part. To shrink a smaller buffer, the
+/// allocator would copy it.
+const CAPACITY_BYTES_KEPT: usize = 16 << 10;
 
 /// One frame being encoded.
 #[derive(Debug)]
@@ -40,6 +44,23 @@ impl Writer {
             self.copy(bytes);
         } else {
             self.shared.push((self.buffer.len(), bytes.clone()));
+        }
+    }
+
+    /// Writes byte strings that may be slices of one buffer. A shared one keeps all of that buffer
+    /// allocated, so the copied ones are then in memory twice.
+    pub(crate) fn share_slices(&mut self, slices: &[Bytes]) {
+        let lengths = slices.iter().map(Bytes::len);
+        let total_bytes: usize = lengths.clone().sum();
+        let large_bytes: usize = lengths.filter(|bytes| *bytes >= SHARED_BYTES_MIN).sum();
+        let is_shared = may_share(large_bytes, total_bytes);
+
+        for slice in slices {
+            if is_shared {
+                self.share(slice);
+            } else {
+                self.copy(slice);
+            }
         }
     }
 
@@ -87,6 +108,8 @@ impl Writer {
         let length = int32(self.buffer.len() - LENGTH_BYTES + shared_bytes);
         self.buffer[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 
+        // The buffer grows by doubling, so up to half of it is unused.
+        self.buffer.shrink_to(CAPACITY_BYTES_KEPT);
         let buffer = Bytes::from(self.buffer);
         let mut frame = Frame::default();
         let mut start = 0;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quipu_types::Offset;
 use quipu_types::record::{BatchHeader, HEADER_BYTES, ValidatedBatch};
+use quipu_types::slices::copy_if_sparse;
 
 use crate::window::to_u64;
 
@@ -59,17 +60,12 @@ impl Batches {
         self.next = next;
     }
 
-    /// Copies the batches from the index `first` on, if they fill less than half of the buffer that
-    /// they are slices of. A slice keeps the whole buffer allocated, but a caller accounts only for
-    /// its batches.
+    /// Copies the batches from the index `first` on, unless they fill nearly all of the buffer that
+    /// they are slices of.
     pub(crate) fn release_sparse_buffer(&mut self, first: usize, buffer_bytes: usize) {
         let slices = &mut self.batches[first..];
         let used_bytes: usize = slices.iter().map(Bytes::len).sum();
-        if used_bytes < buffer_bytes / 2 {
-            for batch in slices {
-                *batch = Bytes::copy_from_slice(batch);
-            }
-        }
+        copy_if_sparse(slices, used_bytes, buffer_bytes);
     }
 
     /// Drops the last batch but treats it as read. Tests use this to inject a bug.

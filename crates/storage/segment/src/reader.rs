@@ -316,6 +316,21 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     let read_ahead_bytes = to_usize(
         out.remaining_bytes().saturating_add(run.index_interval).min(run.end - run.position),
     );
+
+    // The batches before an error are returned to the caller too.
+    let earlier_count = out.batches.len();
+    let result = scan_run(file, run, read_ahead_bytes, out);
+    out.release_sparse_buffer(earlier_count, read_ahead_bytes);
+    result
+}
+
+/// Adds the batches of a run to `out`, as slices of the buffers that were read.
+fn scan_run(
+    file: &dyn DiskFile,
+    run: &Run<'_>,
+    read_ahead_bytes: usize,
+    out: &mut Batches,
+) -> Result<(), ReadError> {
     // If the first batch may exceed the size limit, initially read only as far as its header.
     let probe_bytes =
         to_usize(run.index_interval).saturating_add(HEADER_BYTES).min(read_ahead_bytes);
@@ -323,7 +338,6 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     let first_bytes = if is_probing { probe_bytes } else { read_ahead_bytes };
     let mut window = Window::new(file, run.path, run.end, first_bytes);
 
-    let earlier_count = out.batches.len();
     let mut position = run.position;
     let mut offset = run.offset;
     while position < run.end && offset < out.until {
@@ -343,7 +357,5 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
         position = found.end();
         offset = found.next;
     }
-
-    out.release_sparse_buffer(earlier_count, read_ahead_bytes);
     Ok(())
 }

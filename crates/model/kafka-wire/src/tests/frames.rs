@@ -69,6 +69,17 @@ fn large_batches_are_sent_without_a_copy_and_small_ones_are_merged() {
 }
 
 #[test]
+fn a_frame_with_many_small_batches_does_not_keep_their_buffer() {
+    for (small_bytes, is_copy) in [(1_000, false), (1_001, true)] {
+        let buffer = Bytes::from(vec![7; 8_000]);
+        let frame = fetch_response(&[buffer.slice(..small_bytes), buffer.slice(small_bytes..)]);
+
+        assert_eq!(buffer.is_unique(), is_copy, "{small_bytes} small bytes");
+        assert!(frame.into_bytes().ends_with(&buffer));
+    }
+}
+
+#[test]
 fn a_partial_write_continues_at_the_next_byte() {
     let frame = fetch_response(&[vec![1; 3_000].into(), (0..=255).cycle().take(3_000).collect()]);
     let whole = frame.clone().into_bytes();

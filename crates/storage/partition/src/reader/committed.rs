@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_segment::{Defect, ReadError as LogError};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
+use quipu_types::slices::copy_if_sparse;
 use quipu_types::{Offset, Progress};
 
 use super::tiers::Limit;
@@ -222,11 +223,12 @@ fn without_aborted<E>(
     mut is_aborted: impl FnMut(&BatchHeader) -> Result<bool, E>,
 ) -> Result<Vec<Bytes>, E> {
     let stored_bytes: usize = batches.iter().map(Bytes::len).sum();
+    let mut kept_bytes = 0;
     let mut checked_count = 0;
     for batch in &mut batches {
         let header = BatchHeader::decode(batch).expect("it was verified when it was read");
         match is_aborted(&header) {
-            Ok(false) => {}
+            Ok(false) => kept_bytes += batch.len(),
             Ok(true) => *batch = ValidatedBatch::emptied(&header).bytes().clone(),
             Err(error) if checked_count == 0 => return Err(error),
             Err(_) => break,
@@ -236,13 +238,37 @@ fn without_aborted<E>(
 
     batches.truncate(checked_count);
 
-    // The remaining batches may share a buffer with the aborted ones and keep it allocated, but a
-    // caller accounts only for the batches that it gets.
-    let remaining_bytes: usize = batches.iter().map(Bytes::len).sum();
-    if remaining_bytes < stored_bytes / 2 {
-        for batch in &mut batches {
-            *batch = Bytes::copy_from_slice(batch);
+    // The kept batches may share a buffer with the others.
+    copy_if_sparse(&mut batches, kept_bytes, stored_bytes);
+    Ok(batches)
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::TimestampMs;
+    use quipu_types::record::{BatchBuilder, Record};
+
+    use super::*;
+
+    #[test]
+    fn a_read_with_many_aborted_batches_does_not_keep_their_buffer() {
+        let mut builder = BatchBuilder::new(TimestampMs::new(0));
+        builder.push(&Record::default()).unwrap();
+        let batch = builder.finish_plain().bytes().to_vec();
+
+        for (aborted_count, is_copy) in [(0, false), (2, false), (3, true)] {
+            let buffer = Bytes::from(batch.repeat(16));
+            let stored = buffer.chunks(batch.len()).map(|it| buffer.slice_ref(it)).collect();
+            let mut checked_count = 0;
+            let is_aborted = |_: &BatchHeader| {
+                checked_count += 1;
+                Ok::<bool, ()>(checked_count <= aborted_count)
+            };
+
+            let read = without_aborted(stored, is_aborted).unwrap();
+
+            assert_eq!(buffer.is_unique(), is_copy, "{aborted_count} aborted");
+            assert_eq!(read[15], batch);
         }
     }
-    Ok(batches)
 }

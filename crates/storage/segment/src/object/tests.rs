@@ -68,7 +68,7 @@ fn only_a_read_of_most_of_a_block_shares_its_memory() {
     let index = ObjectIndex::decode(&summary, index).unwrap();
     let block = Block::take(&index.blocks()[0], &mut batches).unwrap();
 
-    for (until, is_copy) in [(1, true), (2, false)] {
+    for (until, is_copy) in [(2, true), (3, false)] {
         let mut read = BlockRead::new(Offset::ZERO, Offset::new(until), usize::MAX);
         read.extend(&block);
         assert_eq!(read.finish()[0].is_unique(), is_copy);

@@ -299,10 +299,21 @@ fn a_batch_that_does_not_fit_costs_only_a_header_read() {
 #[test]
 fn a_short_read_does_not_keep_its_read_ahead_allocated() {
     let disk = faulty(1);
-    let (log, _, _) = four_per_segment(&disk, 12);
+    let mut log = open(&disk, &config(1 << 30, 0), 0, LogEnd::default());
+    let mut model = Model::default();
+    for n in 0..16 {
+        append(&mut log, model.push(batch(&[n], 1_000), 1)).unwrap();
+    }
+    log.flush().unwrap();
+    let read = |until| log.reader().read(Offset::ZERO, Offset::new(until), usize::MAX).unwrap();
 
-    let stored = log.reader().read(Offset::ZERO, Offset::new(1), usize::MAX).unwrap().remove(0);
+    for (until, is_copy) in [(13, true), (14, false), (16, false)] {
+        assert_eq!(read(until)[0].is_unique(), is_copy, "until {until}");
+    }
 
-    let buffer = stored.try_into_mut().unwrap();
-    assert_eq!(buffer.capacity(), buffer.len());
+    let in_third_batch = 2 * model.batches[0].stored.len() + 500;
+    disk.flip_bit(&log_path(0), in_third_batch.try_into().unwrap(), 0);
+    let before_damage = read(16);
+    assert_eq!(before_damage.len(), 2);
+    assert!(before_damage[0].is_unique());
 }
