@@ -5,6 +5,7 @@
 
 mod cache;
 mod flight;
+mod pins;
 mod shares;
 mod surplus;
 #[cfg(test)]
@@ -12,7 +13,7 @@ mod tests;
 mod unread;
 mod waiting;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::client::BucketClient;
 use crate::metrics;
 use cache::Cache;
 use flight::{Failure, Flight};
+use pins::Pins;
 pub use shares::Reader;
 use shares::{Shares, Turn};
 use surplus::Surplus;
@@ -37,9 +39,6 @@ use unread::Unread;
 
 /// How long a load and its pieces are kept for a reader that does not wait for them.
 const READER_GRACE: Duration = Duration::from_secs(10);
-/// The number of loads whose pieces [`Loader::read`] pins: a catalog, an index and a block for each
-/// of eight reads.
-const PINNED_LOADS_MAX: usize = 24;
 
 /// The pieces that a load has made readable.
 type Outcome = Result<Vec<Arc<Piece>>, ArchiveError>;
@@ -126,7 +125,7 @@ impl Loader {
         deadline: Option<Deadline>,
         mut read: impl FnMut() -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let mut pins = VecDeque::new();
+        let mut pins = Pins::default();
         let mut turn = None::<Turn>;
         loop {
             let job = move || (read(), read);
@@ -140,7 +139,7 @@ impl Loader {
                     // Any number of reads may wait here, so they must pin nothing.
                     let late = ArchiveError::from(&miss);
                     drop(miss);
-                    pins.clear();
+                    pins = Pins::default();
                     turn = Some(Box::pin(self.wait_for_turn(reader, deadline)).await.ok_or(late)?);
                     continue;
                 }
@@ -152,10 +151,7 @@ impl Loader {
                 None => load.wait().await?,
             }
 
-            if pins.len() == PINNED_LOADS_MAX {
-                pins.pop_front();
-            }
-            pins.push_back((load.miss.piece(), load.miss));
+            pins.push(load.miss);
         }
     }
 

@@ -311,3 +311,36 @@ async fn a_read_without_a_turn_pins_nothing_and_delays_no_other_reader() {
     drop(turns);
     read.await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_pins_a_limited_size_unless_it_needs_more_to_make_progress() {
+    const BLOCKS: u64 = 4;
+    for (block_bytes, keeps_progress, pinned_count) in
+        [(400 << 10, true, 2), (1 << 20, true, 1), (400 << 10, false, 4), (1 << 20, false, 4)]
+    {
+        let mut twins = Twins::new(0);
+        for _ in 0..BLOCKS {
+            twins.append_value(block_bytes);
+        }
+        twins.append(&[0]);
+        twins.archive(&[BLOCKS], 0);
+
+        let log = twins.cold();
+        let mut next = 0;
+        let mut miss_count = 0;
+        let read = move || -> Result<usize, ReadError> {
+            assert!(miss_count <= 2 * (BLOCKS + 1), "a piece is loaded more than twice");
+            miss_count += 1;
+
+            let first = if keeps_progress { next } else { 0 };
+            for offset in first..BLOCKS {
+                log.read(Offset::new(offset), 1)?;
+                next = offset + 1;
+            }
+            Ok((0..BLOCKS).filter(|offset| log.read(Offset::new(*offset), 1).is_ok()).count())
+        };
+
+        let readable_count = twins.loader.read(&Reader::random("a"), None, read).await.unwrap();
+        assert_eq!(readable_count, pinned_count, "blocks of {block_bytes} bytes");
+    }
+}

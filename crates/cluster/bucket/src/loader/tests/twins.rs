@@ -69,6 +69,17 @@ impl Twins {
         });
     }
 
+    /// Appends a batch of one record with a value of this size.
+    pub(super) fn append_value(&mut self, value_bytes: usize) {
+        let mut builder = BatchBuilder::new(TimestampMs::new(0));
+        let value = Some(vec![7_u8; value_bytes].into());
+        builder.push(&Record { value, ..Record::default() }).unwrap();
+        let batch = builder.finish_plain();
+        self.apply(|partition| {
+            partition.apply_append(EPOCH, &batch).unwrap().unwrap();
+        });
+    }
+
     /// Appends transactions with one record each. Every tenth is committed.
     pub(super) fn append_transactions(&mut self, count: u16) {
         let producer = ProducerId::new(1);
