@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::health::Problem;
+use quipu_types::health::{NodeWarning, Problem, WarningKind};
 
 use crate::connection_state::{ConnectionState, Reason};
 use crate::unread_responses::BUCKET_WIDTH;
@@ -24,7 +24,7 @@ pub const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(10);
 /// A connection that has been opening for this long may be evicted in favor of a waiting one. This
 /// is enough for an intercontinental handshake.
 const OPENING_TIME_MIN: Duration = Duration::from_millis(500);
-/// How long after a rejection the port keeps reporting it as a problem.
+/// How long after a rejection the port keeps reporting it.
 const REFUSAL_REPORT_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of connections that have been closed but still hold their file descriptors. At
 /// this number, the port stops accepting until one of them has terminated.
@@ -66,20 +66,20 @@ pub(crate) struct Admission<S> {
     /// Addresses with waiting connections, in the order in which they are served.
     round_robin: VecDeque<IpAddr>,
     last_refusal: Option<Refusal>,
+    /// When a connection without a request was last closed in favor of another, and its address.
+    last_eviction: Option<(Duration, IpAddr)>,
     /// The connections that were closed before their first request but have not yet
     /// terminated, and so still hold descriptors.
     ending: HashSet<Id>,
 }
 
-/// The record of a connection that was closed or rejected, either because a limit was reached or
+/// The record of a connection that was rejected because open connections fill a limit, or closed
 /// because the client did not read its responses.
 #[derive(Clone, Copy)]
 struct Refusal {
     at: Duration,
     address: IpAddr,
     reason: Reason,
-    /// True if the newly arrived connection was closed, false if an existing connection was.
-    is_new_connection: bool,
 }
 
 struct Waiting<S> {
@@ -152,6 +152,7 @@ impl<S> Admission<S> {
             addresses: HashMap::new(),
             round_robin: VecDeque::new(),
             last_refusal: None,
+            last_eviction: None,
             ending: HashSet::new(),
         }
     }
@@ -178,17 +179,17 @@ impl<S> Admission<S> {
         };
 
         let only_from = if reason == Reason::AddressFull { Some(address) } else { None };
-        let oldest = self.oldest_without_request(only_from);
-        self.last_refusal =
-            Some(Refusal { at: now, address, reason, is_new_connection: oldest.is_none() });
-        let Some(oldest) = oldest else { return Err(reason) };
+        let Some(oldest) = self.oldest_without_request(only_from) else {
+            self.last_refusal = Some(Refusal { at: now, address, reason });
+            return Err(reason);
+        };
 
-        self.close(oldest, reason);
+        self.evict(oldest, reason, now);
         self.enqueue(address, socket, now);
         Ok(Arrival::ReplacedOldest(reason))
     }
 
-    /// Why connections were recently rejected or closed, if any were.
+    /// Why new connections were recently rejected, or open ones closed, if any were.
     pub(crate) fn problem(&self, port: &str, now: Duration) -> Option<Problem> {
         let refusal = self.last_refusal.filter(|it| it.at + REFUSAL_REPORT_WINDOW >= now)?;
         let Limits { connections, per_address } = self.limits;
@@ -197,12 +198,29 @@ impl<S> Admission<S> {
 
         Some(if refusal.reason == Reason::NotReading {
             Problem::ClientNotReading { port, client }
-        } else if !refusal.is_new_connection {
-            Problem::SilentConnections { port, client }
         } else if refusal.reason == Reason::AddressFull {
             Problem::AddressLimitReached { port, client, limit: per_address }
         } else {
             Problem::PortLimitReached { port, limit: connections }
+        })
+    }
+
+    /// Reports a recent eviction. It is not a problem, because an unauthenticated client can cause
+    /// it, and must not be able to make the cluster unhealthy.
+    pub(crate) fn warning(&self, port: &str, now: Duration) -> Option<NodeWarning> {
+        let (_, client) =
+            self.last_eviction.filter(|(at, _)| *at + REFUSAL_REPORT_WINDOW >= now)?;
+
+        Some(NodeWarning {
+            kind: WarningKind::Connections,
+            problem: format!(
+                "its {port} port has closed connections that had not logged in or made a request, \
+                 to admit others, most recently from {client}"
+            ),
+            advice: "check whether that address floods the port, or many clients log in slowly; \
+                     see the runbook ConnectionsRefused"
+                .to_owned(),
+            is_accepted: false,
         })
     }
 
@@ -233,7 +251,7 @@ impl<S> Admission<S> {
     pub(crate) fn admit_next(&mut self, now: Duration) -> Option<AdmittedConnection<S>> {
         if self.opening.len() >= OPENING_MAX && !self.round_robin.is_empty() {
             let id = self.evictable_connection(None, now)?;
-            self.close(id, Reason::Evicted);
+            self.evict(id, Reason::Evicted, now);
         }
 
         // Skip addresses that are at their limit of opening connections. There can be only a few
@@ -245,7 +263,7 @@ impl<S> Admission<S> {
                     self.round_robin.push_back(address);
                     continue;
                 };
-                self.close(id, Reason::Evicted);
+                self.evict(id, Reason::Evicted, now);
             }
             return self.admit_from(address, now);
         }
@@ -291,8 +309,7 @@ impl<S> Admission<S> {
             if let Some(Open { address, shared_state }) = self.open.remove(id) {
                 let reason = Reason::NotReading;
                 shared_state.close(reason);
-                self.last_refusal =
-                    Some(Refusal { at: now, address, reason, is_new_connection: false });
+                self.last_refusal = Some(Refusal { at: now, address, reason });
                 self.release_address(address);
             }
         }
@@ -421,6 +438,16 @@ impl<S> Admission<S> {
             .iter()
             .filter(|(_, opening)| only_from.is_none_or(|address| opening.address == address))
             .min_by_key(|(id, opening)| (opening.admitted_at, **id))
+    }
+
+    /// Closes a connection that has made no request, in favor of another.
+    fn evict(&mut self, id: Id, reason: Reason, now: Duration) {
+        let address = match self.opening.get(&id) {
+            Some(opening) => Some(opening.address),
+            None => self.waiting.get(&id).map(|waiting| waiting.address),
+        };
+        self.last_eviction = address.map(|address| (now, address));
+        self.close(id, reason);
     }
 
     /// Closes a connection that has made no request.

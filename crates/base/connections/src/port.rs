@@ -11,7 +11,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_tls::Encryption;
-use quipu_types::health::Problem;
+use quipu_types::health::{NodeWarning, Problem};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -212,11 +212,18 @@ pub struct PortState {
 }
 
 impl PortState {
-    /// Why connections were rejected or closed in the last minute, if any were.
+    /// Why new connections were rejected, or open ones closed, in the last minute, if any were.
     #[must_use]
     pub fn problem(&self) -> Option<Problem> {
         let now = self.registry.clock.monotonic();
         self.registry.lock().problem(self.registry.metrics.name(), now)
+    }
+
+    /// A warning if a connection without a request was evicted in the last minute.
+    #[must_use]
+    pub fn warning(&self) -> Option<NodeWarning> {
+        let now = self.registry.clock.monotonic();
+        self.registry.lock().warning(self.registry.metrics.name(), now)
     }
 }
 

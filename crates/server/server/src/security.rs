@@ -9,6 +9,7 @@ use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use quipu_access::Digest;
 use quipu_broker::{AuthConfig, Broker, Gate, NodeWarning};
+use quipu_connections::PortState;
 use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
@@ -150,6 +151,7 @@ impl Security {
         broker: &Broker,
         kafka: KafkaAddresses,
         journal: Weak<Journal>,
+        port_states: Vec<PortState>,
     ) -> Gate {
         let settings_warnings = warnings_of_settings(config);
         let ports = self.ports.clone();
@@ -161,6 +163,7 @@ impl Security {
             for port in &ports {
                 warnings.extend(port.warnings(now(broker.clock())));
             }
+            warnings.extend(port_states.iter().filter_map(PortState::warning));
             warnings.extend(broker.kafka_warnings(&kafka));
             warnings.extend(broker.audit().warnings());
             if let Some(journal) = journal.upgrade()

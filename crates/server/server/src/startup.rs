@@ -223,12 +223,14 @@ pub(crate) async fn start(
     let listeners = tasks.child("listeners");
     crate::log_filter::serve(&broker, config.log.filter.clone(), &listeners);
     let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
-    broker.add_health_check(move || port_states.iter().filter_map(PortState::problem).collect());
+    let checked_ports = port_states.clone();
+    broker.add_health_check(move || checked_ports.iter().filter_map(PortState::problem).collect());
     crate::advertised::check(config, &broker, &listeners);
 
     let (request_spans, spans) = spans::start(&config.tracing, id)?;
     let kafka = ports.kafka.iter().map(|port| port.config.advertised.clone()).collect();
-    let gate = security.gate(config, &broker, kafka_addresses, Arc::downgrade(&local.journal));
+    let journal = Arc::downgrade(&local.journal);
+    let gate = security.gate(config, &broker, kafka_addresses, journal, port_states);
     crate::issuer_keys::spawn_refresh(gate.clone(), &listeners);
 
     for kafka::KafkaPort { port, config } in ports.kafka {

@@ -192,11 +192,6 @@ fn a_full_port_reports_the_problem_for_a_minute() {
     let mut port = port(2, 1);
     assert_eq!(port.problem("client", NOW), None);
     port.arrive(address(1), "", NOW).unwrap();
-    port.arrive(address(1), "", NOW).unwrap();
-    let silent = port.problem("client", NOW).unwrap().to_string();
-    assert!(silent.contains(
-        "the client port is full of connections that make no request, most recently from 10.0.0.1"
-    ));
     let connection = port.admit_next(NOW).unwrap();
     port.record_opened(connection.id);
     port.arrive(address(1), "", NOW).unwrap_err();
@@ -208,6 +203,29 @@ fn a_full_port_reports_the_problem_for_a_minute() {
         "{full}"
     );
     assert_eq!(port.problem("client", NOW + Duration::from_secs(61)), None);
+}
+
+#[test]
+fn an_eviction_is_a_warning_for_a_minute_and_no_problem() {
+    for (limit, mut port, addresses, connections) in [
+        ("connections", port(10, 10), 2, 11),
+        ("connections of an address", port(100, 10), 1, 11),
+        ("opening", port(1_000, 1_000), 10, OPENING_MAX + 1),
+        ("opening of an address", port(1_000, 1_000), 1, ADDRESS_OPENING_MAX + 1),
+    ] {
+        assert_eq!(port.warning("client", NOW), None);
+        for number in 0..connections {
+            port.arrive(address(number % addresses), "silent", NOW).unwrap();
+        }
+        serve(&mut port, NOW);
+        let now = NOW + OPENING_TIME_MIN;
+        serve(&mut port, now);
+
+        assert_eq!(port.problem("client", now), None, "{limit}");
+        let warning = port.warning("client", now).expect(limit).problem;
+        assert!(warning.contains("most recently from 10.0.0."), "{limit}: {warning}");
+        assert_eq!(port.warning("client", NOW + Duration::from_secs(61)), None, "{limit}");
+    }
 }
 
 #[test]

@@ -85,8 +85,6 @@ pub enum Problem {
     AddressLimitReached { port: String, client: IpAddr, limit: usize },
     /// A port refuses all further connections.
     PortLimitReached { port: String, limit: usize },
-    /// A full port closes connections that have made no request.
-    SilentConnections { port: String, client: IpAddr },
     /// The certificate of a port has expired. `not_after` is a time in the format of RFC 3339.
     CertificateExpired { port: String, not_after: String },
     /// Neither this node nor a client has connected to an address that it advertises.

@@ -140,10 +140,6 @@ impl Problem {
                 "the {port} port has reached its limit of {limit} connections, and further ones \
                  are refused"
             ),
-            Self::SilentConnections { port, client } => format!(
-                "the {port} port is full of connections that make no request, most recently from \
-                 {client}: the oldest of them are being closed"
-            ),
             Self::CertificateExpired { port, not_after } => format!(
                 "the certificate of the {port} port expired at {not_after}, so new TLS \
                  connections fail"

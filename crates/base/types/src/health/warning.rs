@@ -3,7 +3,7 @@
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-/// A weakness of a node's settings, certificates or disk.
+/// A weakness of a node's settings, certificates, ports or disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeWarning {
     /// The subject.
@@ -27,6 +27,8 @@ pub enum WarningKind {
     Audit,
     /// The Kafka port.
     Kafka,
+    /// Connections that a port has closed before their first request.
+    Connections,
     /// The speed of the disk.
     Disk,
     /// An unfinished restore.
@@ -47,6 +49,7 @@ impl WarningKind {
             Self::Security => "security",
             Self::Audit => "audit",
             Self::Kafka => "kafka",
+            Self::Connections => "connections",
             Self::Disk => "disk",
             Self::Restore => "restore",
             Self::Erasure => "erasure",
