@@ -6,6 +6,9 @@
 //! thousand services that reconnect together are admitted gradually. At that limit, the younger
 //! half of the opening connections may be evicted in favor of waiting ones, so that a flood cannot
 //! hold every place. The older half may not, so that slow clients cannot evict each other for ever.
+//!
+//! A connection is *silent* until its first byte arrives. Silent connections are admitted last and
+//! closed first, so that they do not keep out a client that shares their address.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -52,6 +55,12 @@ impl Default for Limits {
 
 /// Identifies a connection. Later connections have larger ids.
 pub(crate) type Id = u64;
+
+/// The socket of a waiting connection.
+pub(crate) trait Socket {
+    /// Whether the client has neither sent a byte nor disconnected.
+    fn is_silent(&self) -> bool;
+}
 
 /// The connections of one port. `S` is the socket type of a waiting connection.
 pub(crate) struct Admission<S> {
@@ -140,7 +149,7 @@ pub(crate) enum Arrival {
     ReplacedOldest(Reason),
 }
 
-impl<S> Admission<S> {
+impl<S: Socket> Admission<S> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -161,7 +170,7 @@ impl<S> Admission<S> {
         Counts { waiting: self.waiting.len(), opening: self.opening.len(), open: self.open.len() }
     }
 
-    /// Registers an accepted connection. If a limit is reached, the oldest connection without a
+    /// Registers an accepted connection. If a limit is reached, an old connection without a
     /// request is closed to make space.
     ///
     /// # Errors
@@ -179,12 +188,12 @@ impl<S> Admission<S> {
         };
 
         let only_from = if reason == Reason::AddressFull { Some(address) } else { None };
-        let Some(oldest) = self.oldest_without_request(only_from) else {
+        let Some(id) = self.next_to_close(only_from) else {
             self.last_refusal = Some(Refusal { at: now, address, reason });
             return Err(reason);
         };
 
-        self.evict(oldest, reason, now);
+        self.evict(id, reason, now);
         self.enqueue(address, socket, now);
         Ok(Arrival::ReplacedOldest(reason))
     }
@@ -379,9 +388,12 @@ impl<S> Admission<S> {
         self.waiting.len() + self.opening.len() + self.open.len()
     }
 
+    /// Admits the oldest waiting connection of the address that is not silent, or else its oldest.
     fn admit_from(&mut self, address: IpAddr, now: Duration) -> Option<AdmittedConnection<S>> {
         let entry = self.addresses.get_mut(&address)?;
-        let id = entry.waiting.pop_front()?;
+        let has_sent = |id: &Id| self.waiting.get(id).is_some_and(|it| !it.socket.is_silent());
+        let position = entry.waiting.iter().position(has_sent).unwrap_or(0);
+        let id = entry.waiting.remove(position)?;
         entry.opening += 1;
         if !entry.waiting.is_empty() {
             self.round_robin.push_back(address);
@@ -420,6 +432,25 @@ impl<S> Admission<S> {
             .skip(kept_count)
             .min_by_key(|(_, _, address)| Reverse(self.opening_count(*address)))
             .map(|(_, id, _)| id)
+    }
+
+    /// The connection to close at a connection limit: the oldest silent one in the older half of
+    /// the opening connections, or else the oldest without a request. In the younger half, a
+    /// connection may appear silent only because its task has not run yet.
+    fn next_to_close(&self, only_from: Option<IpAddr>) -> Option<Id> {
+        let mut by_age: Vec<(Duration, Id, bool)> = self
+            .opening
+            .iter()
+            .filter(|(_, opening)| only_from.is_none_or(|address| opening.address == address))
+            .map(|(id, opening)| (opening.admitted_at, *id, opening.shared_state.is_silent()))
+            .collect();
+        by_age.sort_unstable();
+
+        let older_half = &by_age[..by_age.len() / 2];
+        match older_half.iter().find(|(_, _, is_silent)| *is_silent) {
+            Some((_, id, _)) => Some(*id),
+            None => self.oldest_without_request(only_from),
+        }
     }
 
     /// The connection that has been opening longest, or else the one that has been waiting longest.

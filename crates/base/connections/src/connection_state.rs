@@ -132,6 +132,11 @@ impl ConnectionState {
         self.state.load(Ordering::Acquire) == OPEN
     }
 
+    /// Whether no byte has been read. Meaningful only before the first valid request.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.read_bytes.load(Ordering::Relaxed) == 0
+    }
+
     /// Records the first valid request.
     pub(crate) fn open(&self) {
         let opened =

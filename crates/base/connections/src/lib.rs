@@ -2,7 +2,7 @@
 //!
 //! All ports of a node accept connections through a [`Port`]. The port enforces its [`Limits`],
 //! admits waiting connections round-robin by address, and closes connections that make no valid
-//! request. When the port is full, it closes the oldest connection that has made no valid request.
+//! request. When the port is full, it closes an old connection that has made no valid request.
 //!
 //! - Must not know: the content of requests.
 //! - Architecture invariants: a node's ports never use the descriptors that its files need;

@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::fmt;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,10 +14,11 @@ use quipu_runtime::{Clock, LogLimiter};
 use quipu_tls::Encryption;
 use quipu_types::health::{NodeWarning, Problem};
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
-use crate::admission::{Admission, AdmittedConnection, Arrival, Id, Limits, SweepResult};
+use crate::admission::{Admission, AdmittedConnection, Arrival, Id, Limits, Socket, SweepResult};
 use crate::connection::Connection;
 use crate::connection_state::{ConnectionState, Reason};
 use crate::metrics::PortMetrics;
@@ -156,6 +158,16 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
+impl Socket for TcpStream {
+    fn is_silent(&self) -> bool {
+        // tokio assumes that an accepted socket is readable, so its readiness is not enough. After
+        // one peek has found nothing, `try_io` makes no system call until bytes arrive.
+        let peek = || SockRef::from(self).peek(&mut [MaybeUninit::uninit()]);
+        let peeked = self.try_io(Interest::READABLE, peek);
+        peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+}
+
 impl Registry {
     fn lock(&self) -> MutexGuard<'_, Admission<TcpStream>> {
         self.admission.lock()
@@ -273,5 +285,27 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.registry.lock().record_ended(self.id);
         self.registry.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_socket_is_silent_until_its_first_byte_which_the_check_does_not_consume() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        assert!(accepted.is_silent());
+
+        client.write_u8(7).await.unwrap();
+        drop(client);
+        accepted.readable().await.unwrap();
+
+        assert!(!accepted.is_silent());
+        assert_eq!(accepted.read_u8().await.unwrap(), 7);
     }
 }

@@ -3,8 +3,15 @@
 use std::net::Ipv4Addr;
 
 use super::*;
+use crate::shares::Shares;
 
 const NOW: Duration = Duration::from_secs(100);
+
+impl Socket for &'static str {
+    fn is_silent(&self) -> bool {
+        *self == "silent"
+    }
+}
 
 fn address(last: usize) -> IpAddr {
     Ipv4Addr::from(0x0A00_0000 + u32::try_from(last).unwrap()).into()
@@ -277,22 +284,49 @@ fn the_end_of_a_client_that_did_not_read_is_not_mistaken_for_that_of_a_silent_on
 }
 
 #[test]
-fn a_client_gets_in_from_an_address_that_floods_the_port() {
-    let mut port = port(200, 200);
-    for _ in 0..1_000 {
-        port.arrive(address(1), "silent", NOW).unwrap();
-        while port.admit_next(NOW).is_some() {}
+fn silent_connections_keep_no_client_of_their_address_out_of_any_port() {
+    for descriptors in [1_024, 20_000] {
+        let mut shares = Shares::new(descriptors, Limits::default());
+        let http = shares.take_http();
+        for (name, limits) in [
+            ("client or Kafka", shares.per_client_port(2)),
+            ("HTTP", http),
+            ("peer", shares.peer),
+            ("metrics", shares.metrics),
+        ] {
+            let case = format!("the {name} port with {descriptors} descriptors");
+            let mut port = Admission::new(limits);
+            for _ in 0..1_100 {
+                port.arrive(address(1), "silent", NOW).unwrap();
+            }
+            serve(&mut port, NOW);
+
+            port.arrive(address(1), "client", NOW).unwrap();
+            let now = NOW + OPENING_TIME_MIN;
+            let admitted = serve(&mut port, now);
+            let client = admitted.iter().find(|it| it.socket == "client").expect(&case);
+            client.shared_state.note_read(1);
+
+            // The flood continues during the login.
+            for _ in 0..2 * ADDRESS_OPENING_MAX {
+                port.arrive(address(1), "silent", now).unwrap();
+                serve(&mut port, now);
+            }
+            assert_eq!(client.shared_state.close_reason(), None, "{case}");
+        }
     }
-    port.arrive(address(1), "client", NOW).unwrap();
-    let flood = |port: &mut Admission<&'static str>| {
-        port.arrive(address(1), "silent", NOW).unwrap();
-        serve(port, NOW).into_iter().find(|connection| connection.socket == "client")
-    };
-    let connection = (0..200).find_map(|_| flood(&mut port)).expect("the client is admitted");
-    (0..50).for_each(|_| drop(flood(&mut port)));
-    assert_eq!(
-        connection.shared_state.close_reason(),
-        None,
-        "the client has time to make a request"
-    );
+}
+
+#[test]
+fn a_port_full_of_unfinished_handshakes_spares_a_client_that_has_not_been_read_yet() {
+    let mut port = port(10, 10);
+    for _ in 0..9 {
+        port.arrive(address(1), "", NOW).unwrap();
+        port.admit_next(NOW).unwrap().shared_state.note_read(1);
+    }
+    port.arrive(address(2), "client", NOW).unwrap();
+    let client = port.admit_next(NOW).unwrap();
+
+    assert_eq!(port.arrive(address(1), "", NOW), Ok(Arrival::ReplacedOldest(Reason::PortFull)));
+    assert_eq!(client.shared_state.close_reason(), None);
 }
