@@ -9,7 +9,6 @@ Each figure is the median of the rounds, followed by the lowest and the highest.
 import argparse
 import os
 import re
-import signal
 import statistics
 import sys
 import time
@@ -184,7 +183,6 @@ def main() -> None:
     args = parser.parse_args()
     if not set(args.benches) <= set(benches):
         parser.error(f"choose from {', '.join(benches)}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     for name in args.benches:
         figures = defaultdict(list)
         for label, value in benches[name](args):

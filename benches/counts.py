@@ -18,7 +18,6 @@ import math
 import os
 import re
 import shutil
-import signal
 import sys
 import time
 from collections import Counter
@@ -339,8 +338,6 @@ def main() -> int:
     action.add_argument("--check", action="store_true", help="fail if a count is 5 %% above the recorded one")
     action.add_argument("--update", action="store_true", help="record the counts")
     args = parser.parse_args()
-    # Nodes must not outlive a script that is terminated.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     outcome = Outcome("the counts")
     with outcome.attempt():

@@ -12,7 +12,6 @@ A publish includes a flush in TMPDIR.
 import argparse
 import json
 import os
-import signal
 import sys
 import time
 from contextlib import redirect_stdout
@@ -284,8 +283,6 @@ def main() -> int:
     args = parser.parse_args()
     names = [it for it in args.only if it in LIMITS or not args.check]
     links = CHECKED_LINKS if args.check else [Link(it, args.mbit) for it in args.round_trips]
-    # Nodes and namespaces must not outlive a script that is terminated.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     outcome = Outcome("the slow links")
     with redirect_stdout(sys.stderr if args.json else sys.stdout):

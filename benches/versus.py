@@ -13,7 +13,6 @@ import base64
 import json
 import os
 import re
-import signal
 import subprocess
 import sys
 import tempfile
@@ -565,19 +564,6 @@ def conditions(args) -> list[str]:
     ]
 
 
-def exit_on_signals() -> None:
-    """The servers have their own sessions, so only the `with` blocks stop them. No second signal may prevent that."""
-    signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-
-    def unwind(number: int, _frame) -> None:
-        for it in signals:
-            signal.signal(it, signal.SIG_IGN)
-        sys.exit(128 + number)
-
-    for it in signals:
-        signal.signal(it, unwind)
-
-
 def parse_arguments() -> argparse.Namespace:
     loads = [*KAFKA_LOADS, *PARTITIONED_LOADS]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
@@ -605,7 +591,6 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> int:
     args = parse_arguments()
-    exit_on_signals()
     # A run lasts longer than planned if its system is slower than in the short trials.
     node.WAIT += 3 * args.seconds
 

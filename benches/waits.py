@@ -13,7 +13,6 @@ import argparse
 import json
 import math
 import re
-import signal
 import statistics
 import sys
 import time
@@ -125,8 +124,6 @@ def main() -> int:
     args = parser.parse_args()
     args.binaries = args.binaries.absolute()
     node.WAIT = 300
-    # Nodes must not outlive a script that is terminated.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
 
     outcome, plain_growth = Outcome("the waiting records"), []
     with cluster_of(args.binaries / "quipu") as cluster, outcome.test("plain records", cluster.output):

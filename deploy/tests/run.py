@@ -19,6 +19,7 @@ sys.dont_write_bytecode = True
 import runner  # also puts tests/kafka on the path
 
 import install
+import node  # turns SIGTERM into an exception, so that the checks stop their programs
 from suite_outcome import Outcome
 
 HERE = Path(__file__).resolve().parent

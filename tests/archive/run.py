@@ -6,7 +6,6 @@ The nodes are started from QUIPU_BIN. Arguments select the tests whose names con
 
 import argparse
 import re
-import signal
 import sys
 import time
 from itertools import pairwise
@@ -370,7 +369,6 @@ def run(test, s3: Seaweed, outcome: Outcome) -> None:
 
 
 def main() -> int:
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     names = "\n".join(it.__name__ for it in TESTS)
     parser = argparse.ArgumentParser(description=__doc__, epilog=names, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("words", nargs="*")

@@ -375,7 +375,6 @@ def install_tools() -> dict:
 
 
 def main() -> int:
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     chosen = [it for it in DRILLS if all(word in it[0].__name__ for word in sys.argv[1:])]
     if not chosen:
         sys.exit("\n".join([__doc__, *(it[0].__name__ for it in DRILLS)]))

@@ -3,7 +3,6 @@
 import hashlib
 import json
 import re
-import signal
 import subprocess
 import sys
 import tempfile
@@ -94,7 +93,6 @@ class Seaweed:
 
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), Seaweed() as s3:
         print("export", *(f"{name}={value}" for name, value in s3.environment.items()), flush=True)
         s3.process.child.wait()

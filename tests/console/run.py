@@ -84,8 +84,6 @@ def main() -> int:
     about = "only write docs/img/console*.png, after the charts have filled for MINUTES (default: 16)"
     parser.add_argument("--pictures", nargs="?", type=float, const=16, metavar="MINUTES", help=about)
     args = parser.parse_args()
-    # Exit by exception, so that the nodes and the services are stopped.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     random.seed(seed())
     if args.serve:
         with Scene() as scene:

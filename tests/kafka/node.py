@@ -20,6 +20,23 @@ WAIT = 120
 # Small files and short intervals, for every node.
 SETTINGS = ["journal.file-bytes=4MiB", "storage.retention-interval=500ms", "storage.checkpoint-interval=500ms"]
 
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def interrupt(*_) -> None:
+    """Raises KeyboardInterrupt once. A second signal, which `timeout` sends, would abort the cleanup."""
+    for it in STOP_SIGNALS:
+        # Not SIG_IGN, which the programs that the cleanup runs would inherit.
+        signal.signal(it, lambda *_: None)
+    raise KeyboardInterrupt
+
+
+# Programs have their own sessions, so only the `with` blocks stop them. Every script that imports
+# this module therefore exits by an exception. A signal that is ignored, as under nohup, stays so.
+for stop_signal in STOP_SIGNALS:
+    if signal.getsignal(stop_signal) != signal.SIG_IGN:
+        signal.signal(stop_signal, interrupt)
+
 
 def until(what: str, condition: Callable):
     """Polls until the condition returns a true value, and returns that value."""

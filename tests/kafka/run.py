@@ -22,7 +22,6 @@ Kafka, and prints which of them pass there; for other tests, set TESTS and name 
 """
 
 import argparse
-import signal
 import sys
 from typing import Callable, NamedTuple
 
@@ -286,8 +285,6 @@ def main() -> int:
     names = [name for word in words for name in ALIASES.get(word, [word])]
     if unknown := [name for name in names if name not in SUITES]:
         parser.error(f"there is no suite {unknown[0]}; choose from {', '.join([*ALIASES, *SUITES])}")
-    # Exit by exception, so that the node and the clients are stopped.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
 
     outcome = Outcome("the Kafka suite")
     for name in names:

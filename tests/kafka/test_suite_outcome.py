@@ -1,4 +1,6 @@
-"""Tests suite_outcome.py, and that the runners use it. This needs no node and installs nothing.
+"""Tests suite_outcome.py, that the runners use it, and that a signal stops their programs.
+
+This needs no node and installs nothing.
 
     python3 tests/kafka/test_suite_outcome.py
 """
@@ -46,6 +48,21 @@ subprocess.Popen._execute_child = refuse
 del sys.argv[0]
 sys.path[0] = os.path.dirname(sys.argv[0])
 runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+# Receives a signal while it works, and again during its cleanup.
+SIGNALLED = """
+import signal, sys
+
+number = signal.Signals[sys.argv[1]]
+signal.signal(number, signal.SIG_DFL)
+import node
+
+try:
+    signal.raise_signal(number)
+    print("continued")
+finally:
+    signal.raise_signal(number)
+    print("cleaned up", flush=True)
 """
 
 
@@ -102,6 +119,13 @@ class Protocol(unittest.TestCase):
     def test_an_internal_error_of_pytest_is_a_failure(self):
         self.add_pytest("", code=3)
         self.assertEqual(self.outcome.close(), 1)
+
+    def test_a_script_that_can_start_nodes_cleans_up_after_a_signal(self):
+        for name in ("SIGINT", "SIGTERM", "SIGHUP"):
+            with self.subTest(name):
+                command = [sys.executable, "-B", "-c", SIGNALLED, name]
+                done = subprocess.run(command, cwd=ROOT / "tests/kafka", capture_output=True, text=True, timeout=60)
+                self.assertEqual(done.stdout, "cleaned up\n", done.stderr)
 
     def test_every_runner_exits_with_3_on_a_machine_without_tools(self):
         for line in RUNNERS:

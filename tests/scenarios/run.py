@@ -5,7 +5,6 @@ Arguments go to pytest: `-k saga` selects steps by name. The nodes are started f
 ~/.cache/quipu/target/debug/quipu, and the Rust examples from the folder `examples` next to it.
 """
 
-import signal
 import sys
 from pathlib import Path
 
@@ -17,8 +16,6 @@ import install
 from node import ROOT
 from suite_outcome import Outcome
 
-# Exit by exception, so that the nodes and the services are stopped.
-signal.signal(signal.SIGTERM, signal.default_int_handler)
 outcome = Outcome("the scenario suite")
 with outcome.attempt():
     for folder in ("clients/python/tests", "tests/scenarios", "tests/sinks"):

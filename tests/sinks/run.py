@@ -6,7 +6,6 @@ whose names contain one of them.
 """
 
 import json
-import signal
 import sys
 from pathlib import Path
 from xml.etree import ElementTree
@@ -236,8 +235,6 @@ TESTS = [
 
 
 def main() -> int:
-    # Exit by exception, so that the servers are stopped.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     words = sys.argv[1:] or [""]
     for word in words:
         if not any(word in it.__name__ for it in TESTS):

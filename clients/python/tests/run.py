@@ -29,7 +29,13 @@ def run(python: object, *arguments: object, path: str, **variables: str) -> int:
     # The user's own variables could direct a test to a real cluster.
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("QUIPU_", "DJANGO_"))}
     environment |= {"PYTHONPATH": path, "QUIPU_BIN": str(QUIPU), "QUIPU_SEED": os.environ.get("QUIPU_SEED", "1")}
-    return subprocess.run([python, "-m", *arguments], cwd=PACKAGE, env=environment | variables).returncode
+    child = subprocess.Popen([python, "-m", *arguments], cwd=PACKAGE, env=environment | variables)
+    try:
+        return child.wait()
+    finally:
+        # After a signal, `subprocess.run` would kill pytest before it has stopped its nodes.
+        child.terminate()
+        child.wait()
 
 
 def run_quick(outcome: Outcome, arguments: list[str]) -> None:
