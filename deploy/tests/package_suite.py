@@ -11,6 +11,7 @@ from functools import cache
 from pathlib import Path
 
 from node import free_ports
+from product import HIDDEN
 from runner import DEPLOY, ROOT, Context, ensure
 from scratch_system import System, system
 from suite_outcome import CannotRun
@@ -61,7 +62,7 @@ def contents(deb: Path) -> dict[str, str]:
 def pages_of(context: Context, *words: str) -> list[str]:
     """Names of the man pages of a command and its subcommands."""
     found = ["-".join(("quipu", *words))]
-    for below in sorted(context.product.verb(*words).subcommands):
+    for below in sorted(context.product.verb(*words).subcommands - {HIDDEN}):
         found += pages_of(context, *words, below)
     return found
 

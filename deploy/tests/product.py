@@ -16,6 +16,8 @@ POSITIONAL = re.compile(r"^  (?:<(?P<required>[A-Z_]+)>|\[(?P<optional>[A-Z_]+)\
 SUBCOMMAND = re.compile(r"^  (?P<name>[a-z][a-z-]*)(?:  |$)", re.MULTILINE)
 VARIABLE = re.compile(r"(?:\[env: |\$)(QUIPU_[A-Z_]+)")
 SETTING = re.compile(r"^\| `(?P<key>[a-z]+\.[a-z-]+)` \| (?P<kind>[^|]+) \| (?P<default>[^|]+) \|", re.MULTILINE)
+#: A command that only the chart runs. The help omits it, and it has no man pages.
+HIDDEN = "kubernetes"
 
 
 @dataclass
@@ -61,7 +63,7 @@ class Product:
         # The overview has one line for each task, which ends with its commands.
         names = SUBCOMMAND.findall(commands) if words else [it for line in commands.splitlines() for it in line.split("  ")[-1].strip().split(", ")]
         if not words:
-            names.append("kubernetes")  # hidden, because only the chart runs it
+            names.append(HIDDEN)
         flags = dict(self.verb("connection").flags) if "`quipu help connection`" in text else {}
         for found in FLAG.finditer(options):
             takes_value = found["value"] is not None
