@@ -8,9 +8,9 @@ Debian's python3-confluent-kafka must be installed; the other clients are instal
 ~/.cache/quipu/kafka.
 
 The merge gate runs the part `quick`, and the long set runs the other parts. Without arguments,
-`quick`, `frameworks` and `clients` run. `timed` is the suite `failover`, which checks response times
-and needs an otherwise idle machine. `foreign` is the tests of librdkafka and rskafka, which take many
-minutes to build and run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start
+`quick`, `frameworks`, `logins` and `clients` run. `timed` is the suite `failover`, which checks response
+times and needs an otherwise idle machine. `foreign` is the tests of librdkafka and rskafka, which take
+many minutes to build and run, and need CMake, zlib and OpenSSL; TESTS=0030,0081 selects some by the start
 of their names. The part `groups` tests `group.protocol=consumer` with our programs (the suites of
 `groups`, with the control `apache-groups`) and with librdkafka's tests (`librdkafka-groups`). The
 part `bin` runs Kafka's tools against Quipu (`bin-quipu`) and Apache Kafka (`bin-apache`).
@@ -237,6 +237,7 @@ PARTS = {
     "groups": [*GROUPS, "librdkafka-groups"],
     "foreign": ["librdkafka", "rskafka"],
     "frameworks": ["streams", *TRANSACTIONS, "connect", "debezium"],
+    "logins": ["admin-tools", *(name for name in SUITES if name.startswith(("secure-", "scram-")))],
 }
 # The last part takes all other suites, so that a new suite cannot be forgotten.
 PARTS["clients"] = [name for name in SUITES if not any(name in it for it in [IN_NO_PART, *PARTS.values()])]
@@ -280,7 +281,7 @@ def main() -> int:
     args = parser.parse_args()
     if args.part and (args.suites or foreign_suites.named_tests()):
         parser.error("--part runs a whole part: name no suite, and unset TESTS")
-    parts = [args.part] if args.part else ["quick", "frameworks", "clients"]
+    parts = [args.part] if args.part else ["quick", "frameworks", "logins", "clients"]
     words = args.suites or [name for part in parts for name in PARTS[part]]
     names = [name for word in words for name in ALIASES.get(word, [word])]
     if unknown := [name for name in names if name not in SUITES]:

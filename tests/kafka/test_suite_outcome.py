@@ -21,6 +21,7 @@ from suite_outcome import CannotRun, Outcome
 RUNNERS = [
     "tests/kafka/run.py quick",
     "tests/kafka/run.py --part clients",
+    "tests/kafka/run.py --part logins",
     "tests/kafka/run.py --part frameworks",
     "tests/kafka/run.py --part timed",
     "tests/kafka/run.py --part groups",

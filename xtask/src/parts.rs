@@ -131,9 +131,15 @@ pub(crate) const PARTS: &[Part] = &[
     },
     Part {
         name: "kafka-clients",
-        about: "Kafka clients, serializers and tools",
+        about: "Kafka clients and serializers",
         inputs: OF_KAFKA,
         steps: &[Step::Python(&python::KAFKA, &["--part", "clients"])],
+    },
+    Part {
+        name: "kafka-logins",
+        about: "Kafka clients and tools with TLS and logins",
+        inputs: OF_KAFKA,
+        steps: &[Step::Python(&python::KAFKA, &["--part", "logins"])],
     },
     Part {
         name: "kafka-frameworks",
