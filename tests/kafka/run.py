@@ -50,7 +50,7 @@ import transactions
 import zones
 from cluster import Cluster
 from node import Fixture, Node
-from suite_outcome import Outcome
+from suite_outcome import CannotRun, Outcome
 
 EXCHANGE = [scenarios.quipu_reads_what_the_client_wrote, scenarios.the_client_reads_what_quipu_wrote]
 COMMON = [
@@ -273,11 +273,21 @@ def run_suite(outcome: Outcome, name: str, only: str) -> None:
             node.kill_programs()
 
 
+def install_clients(names: list[str]) -> None:
+    """A client that cannot be installed is no failure here, because the run of its suite reports it."""
+    for name in names:
+        try:
+            SUITES[name].install()
+        except CannotRun as reason:
+            print(f"{name} will be skipped: {reason}", flush=True)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("suites", nargs="*", help=", ".join([*ALIASES, *SUITES]))
     parser.add_argument("--part", choices=PARTS, help="run the suites of this part")
     parser.add_argument("--only", default="", metavar="TEXT", help="run only tests with TEXT in their name")
+    parser.add_argument("--install", action="store_true", help="only download and build the clients of the suites")
     args = parser.parse_args()
     if args.part and (args.suites or foreign_suites.named_tests()):
         parser.error("--part runs a whole part: name no suite, and unset TESTS")
@@ -286,6 +296,9 @@ def main() -> int:
     names = [name for word in words for name in ALIASES.get(word, [word])]
     if unknown := [name for name in names if name not in SUITES]:
         parser.error(f"there is no suite {unknown[0]}; choose from {', '.join([*ALIASES, *SUITES])}")
+    if args.install:
+        install_clients(names)
+        return 0
 
     outcome = Outcome("the Kafka suite")
     for name in names:

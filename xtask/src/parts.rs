@@ -349,6 +349,7 @@ impl Step {
             ]),
             Self::Python(suite, args) => {
                 suite.prepare()?;
+                suite.install_clients(args)?;
                 Ok(vec![suite.job(args)])
             }
             Self::Plants => {

@@ -16,11 +16,14 @@ pub(crate) struct PythonSuite {
     targets: &'static [&'static str],
     /// What it needs besides the packages of the quick set.
     packages: Packages,
+    /// Whether it downloads and builds clients, and does only that if it gets `--install`.
+    has_clients: bool,
 }
 
 const EXAMPLES: &[&str] = &["--examples"];
 
-pub(crate) const KAFKA: PythonSuite = suite("tests/kafka/run.py", &[], &[]);
+pub(crate) const KAFKA: PythonSuite =
+    PythonSuite { has_clients: true, ..suite("tests/kafka/run.py", &[], &[]) };
 pub(crate) const CONSOLE: PythonSuite = suite("tests/console/run.py", EXAMPLES, packages::BROWSER);
 pub(crate) const PACKAGE: PythonSuite = suite("clients/python/tests/run.py", &[], packages::PYTHON);
 pub(crate) const SCENARIOS: PythonSuite = suite("tests/scenarios/run.py", EXAMPLES, &[]);
@@ -43,7 +46,7 @@ const fn suite(
     targets: &'static [&'static str],
     packages: Packages,
 ) -> PythonSuite {
-    PythonSuite { path, targets, packages }
+    PythonSuite { path, targets, packages, has_clients: false }
 }
 
 /// The suite that `cargo xtask VERB` runs.
@@ -67,6 +70,19 @@ impl PythonSuite {
         packages::install_for_tests()?;
         packages::install_optional(self.packages);
         debug::build(self.targets)
+    }
+
+    /// Installs the clients that the suite needs with these arguments. Otherwise its first run
+    /// would spend minutes of a part's time on that.
+    pub(crate) fn install_clients(&self, args: &[&str]) -> Result<()> {
+        if !self.has_clients {
+            return Ok(());
+        }
+        let mut python = run::command("python3");
+        python.arg(self.path).args(args).arg("--install");
+        let status = python.status().context("start python3")?;
+        ensure!(status.success(), "{} --install failed: {status}", self.path);
+        Ok(())
     }
 
     pub(crate) fn job(&self, args: &[&'static str]) -> Job {
