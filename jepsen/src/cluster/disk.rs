@@ -165,7 +165,10 @@ impl Disk {
 
     /// Undoes [`Self::fill`].
     pub(crate) fn clear(&self) -> Result<()> {
-        std::fs::remove_file(self.filler()?).context("remove the file that fills the disk")
+        let filler = self.filler()?;
+        // The layer keeps a file open once `du` has seen it, so a removal alone would free nothing.
+        File::create(&filler).context("truncate the file that fills the disk")?;
+        std::fs::remove_file(filler).context("remove the file that fills the disk")
     }
 
     fn filler(&self) -> Result<PathBuf> {
@@ -187,5 +190,23 @@ impl Drop for Disk {
         {
             let _ = run("umount", &["-l", dir]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clearing_frees_the_space_although_the_filler_is_open() {
+        let home = tempfile::tempdir().unwrap();
+        let own = Own { image: PathBuf::new(), mounted: home.path().to_owned() };
+        let disk = Disk { dir: own.mounted.clone(), own: Some(own), layer: None };
+        std::fs::write(disk.filler().unwrap(), "full").unwrap();
+        let open = File::open(disk.filler().unwrap()).unwrap();
+
+        disk.clear().unwrap();
+
+        assert_eq!(open.metadata().unwrap().len(), 0);
     }
 }
