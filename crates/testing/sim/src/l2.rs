@@ -57,5 +57,6 @@ pub(crate) mod world;
 
 pub use crate::l1::{Census, Event};
 pub(crate) use broker_env::BrokerSimEnv;
+pub(crate) use plan::has_feature_of;
 pub use plant::Plant;
 pub use run::{run_seed, run_seeds};

@@ -18,6 +18,7 @@ use super::plant::Plant;
 use super::run_context::RunContext;
 use super::world::World;
 use crate::archive::world::World as ArchiveWorld;
+use crate::l2::has_feature_of;
 use crate::l2::world::World as L2World;
 use crate::panics::caught;
 use crate::planted::Planted;
@@ -124,7 +125,8 @@ pub fn run_seeds(
     run_all_apart(Layer::L1, program, seeds, jobs, plant.map(Planted::L1), passed)
 }
 
-/// Runs seeds of a layer, each in a process of its own.
+/// Runs seeds of a layer, each in a process of its own. Skips the seeds that lack the feature in
+/// which the bug is planted.
 pub(crate) fn run_all_apart(
     layer: Layer,
     program: &Path,
@@ -134,10 +136,15 @@ pub(crate) fn run_all_apart(
     passed: &(dyn Fn() + Sync),
 ) -> Result<Census, Failure> {
     let all = Mutex::new(Census::default());
-    let plant = plant.map(|plant| plant.to_string());
+    let name = plant.map(|plant| plant.to_string());
     run_all(seeds, jobs, &|seed| {
-        let census = run_process(layer, program, seed, plant.as_deref()).map_err(|reason| {
-            let plant = plant.clone();
+        if matches!(plant, Some(Planted::L2(plant)) if !has_feature_of(seed, plant)) {
+            passed();
+            return Ok(());
+        }
+
+        let census = run_process(layer, program, seed, name.as_deref()).map_err(|reason| {
+            let plant = name.clone();
             Failure { layer, seed, plant, reason }
         })?;
         all.lock().merge(&census);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_runtime::Rng;
 
+use super::plant::Plant;
 use crate::commands::{one_in, pick};
 use crate::l1::plan::{Plan as ClusterPlan, consensus, latency};
 use crate::plan::Plan as StoragePlan;
@@ -110,6 +111,20 @@ impl Plan {
             plan.topics[0] = topic(rng, "orders", false);
         }
         plan
+    }
+}
+
+/// Whether the run of a seed has the feature in which a bug is planted.
+pub(crate) fn has_feature_of(seed: u64, plant: Plant) -> bool {
+    let plan = Plan::draw(seed, &mut Rng::seeded(seed));
+    if Plant::OF_WAITS.contains(&plant) {
+        plan.has_waits()
+    } else if Plant::OF_QUEUES.contains(&plant) {
+        plan.has_queues()
+    } else if Plant::OF_STREAMS.contains(&plant) {
+        plan.has_store()
+    } else {
+        true
     }
 }
 
