@@ -230,6 +230,7 @@ pub(crate) const PARTS: &[Part] = &[
     planted("planted-7", "a planted defect of transactions: batches outside a transaction"),
     planted("planted-8", "a planted defect of transactions: lost aborted ranges"),
     planted("planted-9", "a planted defect of transactions: reads of open transactions"),
+    planted("planted-10", "planted defects that crashes at every failpoint must reveal"),
     Part { name: "fuzz", about: "every fuzz target", inputs: &[], steps: &[Step::Fuzzers] },
     Part {
         name: "soak",
@@ -290,6 +291,8 @@ fn part_of_plant(plant: &Plant) -> Option<&'static str> {
     match plant.finder {
         // The simulator's own test repeats only one seed without the defect, and not all of them.
         Finder::Test("seeds", test) if test.starts_with("l2::") => None,
+        // Each of these tests takes minutes, and runs with the defect and without it.
+        Finder::Test("processes", test) if test.starts_with("crash_points::") => Some("planted-10"),
         Finder::Test("processes", _) => Some("planted-2"),
         Finder::Chaos(_) | Finder::Reads | Finder::Archive => Some("planted-3"),
         // The search for one of these can take all the time of a part.
