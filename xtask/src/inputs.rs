@@ -13,6 +13,9 @@ pub(crate) const SEED: &str = "QUIPU_SEED";
 /// The files and folders from which the product is built.
 const PRODUCT: &[&str] = &["Cargo.toml", "Cargo.lock", ".cargo", "crates", "proto"];
 
+/// The files that report results. Recording a result must not make it outdated.
+const REPORTS: [&str; 2] = [results::FILE, "jepsen/RESULTS.md"];
+
 /// The number of hexadecimal digits in a key.
 const KEY_DIGITS: usize = 12;
 
@@ -36,8 +39,7 @@ impl Inputs {
         let mut text = format!("{}\n", self.compiler);
         for (file, hash) in &self.hashes {
             let is_input = PRODUCT.iter().chain(paths).any(|path| contains(path, file));
-            // Recording a result must not make it outdated.
-            if is_input && file != results::FILE {
+            if is_input && !REPORTS.contains(&file.as_str()) {
                 writeln!(text, "{hash} {file}")?;
             }
         }
@@ -105,7 +107,7 @@ mod tests {
     fn key_after_change_of(file: &str, compiler: &str) -> Key {
         let hashes = BTreeMap::from([(file.to_owned(), "changed".to_owned())]);
         let inputs = Inputs { hashes, compiler: compiler.to_owned() };
-        inputs.key(&["tests"]).expect("git is installed")
+        inputs.key(&["tests", "jepsen"]).expect("git is installed")
     }
 
     #[test]
@@ -120,7 +122,7 @@ mod tests {
     #[test]
     fn a_key_ignores_the_results_and_other_folders() {
         let unchanged = key_after_change_of("LICENSE", "1.95");
-        for file in [results::FILE, "docs/tutorial.md", "tests-elsewhere/main.rs"] {
+        for file in REPORTS.into_iter().chain(["docs/tutorial.md", "tests-elsewhere/main.rs"]) {
             assert_eq!(key_after_change_of(file, "1.95"), unchanged, "{file}");
         }
     }
