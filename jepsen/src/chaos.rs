@@ -30,6 +30,9 @@ const AFTERMATH: Duration = Duration::from_secs(4);
 const WRITE_WAIT: Duration = Duration::from_secs(60);
 /// Minimum required number of acknowledged records per second. Two busy cores achieve this rate.
 const ACKED_PER_SECOND: u64 = 166;
+/// A soak run requires one committed transaction in this many seconds, and other runs one in every
+/// second. A transaction needs several shards, and with all faults one of them is often down.
+const SOAK_SECONDS_PER_TRANSACTION: u64 = 10;
 /// Minimum required number of commits by Kafka members. They make up to five per second.
 const KAFKA_COMMITS_MIN: u64 = 20;
 /// Minimum required number of fetches of released records under load, if the topics are archived.
@@ -135,7 +138,7 @@ pub async fn run(options: &Options) -> Result<Outcome> {
         plan = plan.without_restarts_after(soak::restarts_end(options.time));
     }
     let history = dir.join("history.jsonl");
-    let transactions_min = if state.has_transactions() { options.time.as_secs() } else { 0 };
+    let transactions_min = if state.has_transactions() { transactions_min(options) } else { 0 };
     let limits = match patience {
         Patience::Usual => Limits { transactions_min, ..limits(options, &plan) },
         Patience::Patient => patient_limits(&plan, &state),
@@ -351,6 +354,12 @@ fn limits(options: &Options, plan: &Plan) -> Limits {
         workloads,
         ..full
     }
+}
+
+/// The minimum number of committed transactions in a run that has their workload.
+fn transactions_min(options: &Options) -> u64 {
+    let seconds_each = if options.soak { SOAK_SECONDS_PER_TRANSACTION } else { 1 };
+    options.time.as_secs() / seconds_each
 }
 
 /// The limits for a slow cluster. No rate is required, but every fault must take effect, and every
