@@ -155,6 +155,14 @@ targets! {
     "export_file", t::export_file::run, t::export_file::seeds;
     // The cursors and filters in URLs.
     "selection", t::selection::run, t::selection::seeds;
+    // Tickets, receipts and spans.
+    "queue_texts", t::queue_texts::run, t::queue_texts::seeds;
+    // Expressions, parsed and evaluated.
+    "expression", t::expression::run, t::expression::seeds;
+    // Cron expressions, and their next times.
+    "schedule", t::schedule::run, t::schedule::seeds;
+    // Definitions of flows, and files of rules.
+    "workflow_yaml", t::workflow_yaml::run, t::workflow_yaml::seeds;
     // Sizes, durations, positions and addresses as people write them.
     "cli_values", t::cli_values::run, t::cli_values::seeds;
     // Command lines.

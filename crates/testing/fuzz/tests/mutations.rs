@@ -93,6 +93,10 @@ mutations! {
     document: 3_000,
     export_file: 3_000,
     selection: 3_000,
+    queue_texts: 6_000,
+    expression: 3_000,
+    schedule: 1_500,
+    workflow_yaml: 1_500,
     cli_values: 6_000,
     cli_args: 1_000,
 }
