@@ -54,7 +54,7 @@ const SILENCE: Seconds = Seconds { usual: 15, patient: 90 };
 const ASK_WAIT: Duration = Duration::from_secs(1);
 /// How long a process may take to stop.
 const STOP_WAIT: Duration = Duration::from_secs(60);
-/// How long the last events may take to be handled.
+/// How long the last events may take to be handled, unless the backlog of the queue shrinks.
 const HANDLE_WAIT: Seconds = Seconds { usual: 60, patient: 120 };
 /// Maximum number of starts of one process. It allows one start per [`RESTART`] for over two hours.
 const LIVES_MAX: u64 = 10_000;
@@ -193,28 +193,48 @@ impl Services {
     pub(crate) async fn drain(&self, client: &Client) -> Result<()> {
         self.end(|behavior| !behavior.reads).await?;
         let wait = HANDLE_WAIT.with(self.patience);
-        let handled = until("all events to be handled", wait, async || {
-            if self.has(sagas::WORKER) {
-                Box::pin(sagas::check_finished(client)).await?;
-            }
-            if self.has(QUEUE) {
-                for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
-                    ensure!(queue.unavailable.is_empty() && queue.unsettled() == 0, "{queue:?}");
+        let mut unsettled = self.unsettled_tasks(client).await.unwrap_or(u64::MAX);
+        while let Err(late) =
+            until("all events to be handled", wait, || self.check_handled(client)).await
+        {
+            // The tasks of one key run one at a time, so a long run can leave minutes of work.
+            match self.unsettled_tasks(client).await {
+                Ok(left) if left < unsettled => unsettled = left,
+                Ok(_) | Err(_) => {
+                    // The checker decides whether this is an anomaly.
+                    say(&format!("{late:#}"));
+                    break;
                 }
             }
-            for behavior in self.behaviors.iter().filter(|behavior| behavior.has_group()) {
-                let group = client.admin().describe_group(behavior.name).await?;
-                let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
-                ensure!(lag == Some(0), "{}: {:?}", behavior.name, group.partitions);
-            }
-            Ok(())
-        });
-        if let Err(late) = handled.await {
-            // The checker decides whether this is an anomaly.
-            say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
         Ok(())
+    }
+
+    async fn check_handled(&self, client: &Client) -> Result<()> {
+        if self.has(sagas::WORKER) {
+            Box::pin(sagas::check_finished(client)).await?;
+        }
+        let unsettled = self.unsettled_tasks(client).await?;
+        ensure!(unsettled == 0, "the queue has {unsettled} unsettled records");
+        for behavior in self.behaviors.iter().filter(|behavior| behavior.has_group()) {
+            let group = client.admin().describe_group(behavior.name).await?;
+            let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
+            ensure!(lag == Some(0), "{}: {:?}", behavior.name, group.partitions);
+        }
+        Ok(())
+    }
+
+    async fn unsettled_tasks(&self, client: &Client) -> Result<u64> {
+        if !self.has(QUEUE) {
+            return Ok(0);
+        }
+        let mut unsettled = 0;
+        for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
+            ensure!(queue.unavailable.is_empty(), "{queue:?}");
+            unsettled += queue.unsettled();
+        }
+        Ok(unsettled)
     }
 
     /// Records what the drained services have stored.
