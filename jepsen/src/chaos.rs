@@ -412,7 +412,7 @@ async fn load(
     let acked = load.acked();
     phase(Phase::LoadStopped);
     load.stop().await?;
-    Box::pin(end_workloads(recorder, cluster, &client, services, transactions)).await?;
+    Box::pin(end_workloads(recorder, cluster, &client, services, transactions, options)).await?;
     say(&format!("{acked} records acknowledged; starting the final reads"));
     phase(Phase::FinalReads);
     workload::finish(recorder, cluster, &client).await?;
@@ -431,6 +431,7 @@ async fn end_workloads(
     client: &Client,
     services: Option<Services>,
     mut transactions: Option<Transactions>,
+    options: &Options,
 ) -> Result<()> {
     if let Some(transactions) = &mut transactions {
         transactions.stop().await?;
@@ -440,7 +441,8 @@ async fn end_workloads(
     }
 
     if cluster.has_archive() {
-        workload::release_all(recorder, cluster, client).await?;
+        let hold = if options.soak { soak::ABANDONED_HOLD } else { Duration::ZERO };
+        workload::release_all(recorder, cluster, client, hold).await?;
     }
 
     if let Some(transactions) = transactions {

@@ -274,9 +274,10 @@ pub(crate) async fn release_all(
     recorder: &Recorder,
     cluster: &Cluster,
     client: &Client,
+    hold: Duration,
 ) -> Result<()> {
     last_reads::compare(recorder, client, 0).await?;
-    archive::release_and_verify(client, &cluster.ids()).await
+    archive::release_and_verify(client, &cluster.ids(), hold).await
 }
 
 /// Reads everything once more and compares the replicas.

@@ -175,13 +175,25 @@ impl Node {
         Ok(u64::try_from(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count())?)
     }
 
+    /// The number of open descriptors, without those of existing files in `partitions/`. A cache
+    /// limits those, and an abandoned backup raises their number for minutes.
+    pub(crate) fn open_files_but_segments(&self) -> Result<u64> {
+        let is_segment = |it: &String| it.contains("/partitions/") && !it.ends_with(" (deleted)");
+        Ok(u64::try_from(self.descriptors()?.filter(|it| !is_segment(it)).count())?)
+    }
+
     /// The number of sockets that the process has open. Other open files are not counted, because
     /// their number grows with the load.
     pub(crate) fn open_sockets(&self) -> Result<u64> {
+        Ok(u64::try_from(self.descriptors()?.filter(|it| it.starts_with("socket:")).count())?)
+    }
+
+    /// What each open descriptor of the process refers to.
+    fn descriptors(&self) -> Result<impl Iterator<Item = String>> {
         let pid = self.running_pid()?;
         let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?;
         let targets = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
-        Ok(u64::try_from(targets.filter(|it| it.to_string_lossy().starts_with("socket:")).count())?)
+        Ok(targets.map(|target| target.to_string_lossy().into_owned()))
     }
 
     /// The peak memory use of the process, in bytes.

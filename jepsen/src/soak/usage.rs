@@ -87,7 +87,7 @@ impl Usage {
 fn measure(node: &Node, resource: Resource) -> Result<u64> {
     match resource {
         Resource::Memory => node.resident_memory(),
-        Resource::Files => node.open_files(),
+        Resource::Files => node.open_files_but_segments(),
         Resource::Disk => node.disk().taken_outside_quarantine(),
     }
 }

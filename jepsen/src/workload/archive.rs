@@ -106,7 +106,12 @@ impl ReleaseObserver {
 }
 
 /// Waits until every replica has released the records that it has now, and verifies all objects.
-pub(super) async fn release_and_verify(client: &Client, nodes: &[u64]) -> Result<()> {
+/// A backup may prevent the releases for the time `hold`.
+pub(super) async fn release_and_verify(
+    client: &Client,
+    nodes: &[u64],
+    hold: Duration,
+) -> Result<()> {
     let admin = client.admin();
     let mut replicas = Vec::new();
     for node in nodes.iter().copied().map(NodeId::new) {
@@ -119,8 +124,9 @@ pub(super) async fn release_and_verify(client: &Client, nodes: &[u64]) -> Result
     }
 
     let mut partitions = HashSet::new();
+    let wait = hold + RELEASE_WAIT;
     for (node, name, end) in replicas {
-        until("a release", RELEASE_WAIT, || check_released(&admin, node, &name, end)).await?;
+        until("a release", wait, || check_released(&admin, node, &name, end)).await?;
         partitions.insert(name);
     }
 
