@@ -66,6 +66,10 @@ fn summary(global: &Global, instance: &Instance) -> anyhow::Result<()> {
     if let Some(error) = &instance.error {
         print_field("error", error)?;
     }
+    if let Some(error) = instance.compensation_error() {
+        let step = optional(instance.failed_step.as_ref());
+        print_field("undo", &format!("the compensation of {step} failed: {error}"))?;
+    }
     for wait in &instance.waits {
         let step =
             flows::waiting_step(instance, wait).map(|step| format!("{step}: ")).unwrap_or_default();
