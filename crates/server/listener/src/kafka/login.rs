@@ -146,7 +146,8 @@ impl<'a> Login<'a> {
             Err(error) if error.retry() != Retry::Never => return Err(Closed::LoginFailed),
             Err(error @ (AccessError::Expired | AccessError::Revoked)) => error.to_string(),
             Err(_) => format!(
-                "the login failed: use TLS, {}; the node's log has the reason",
+                "the credentials are wrong or were sent without TLS: send {}; the node's log has \
+                 the reason",
                 mechanism.needs()
             ),
         };

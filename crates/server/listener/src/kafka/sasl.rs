@@ -42,7 +42,7 @@ impl Mechanism {
     pub(super) const fn needs(self) -> &'static str {
         match self {
             Self::Plain => "the name of a user, and a valid API token of that user as the password",
-            Self::OAuthBearer => "and a valid JWT of an issuer that the cluster knows",
+            Self::OAuthBearer => "a valid JWT of an issuer that the cluster knows",
             Self::Scram(_) => {
                 "the name of a user, and a token from `quipu token create` as the password, which \
                  SCRAM needs even if auth.client is off"
