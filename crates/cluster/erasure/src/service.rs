@@ -39,8 +39,9 @@ const NOT_COVERED: [&str; 6] = [
     "free disk blocks",
 ];
 /// The further places, if a topic is archived.
-const NOT_COVERED_IN_ARCHIVE: [&str; 3] = [
+const NOT_COVERED_IN_ARCHIVE: [&str; 4] = [
     "old versions, replicas and snapshots of the archive's bucket or directory",
+    "the folder that a cluster has left in the archive before a restore",
     "archived topics that `quipu recover` has lost, until `quipu archive claim`",
     "a failed upload that the bucket stores much later, until the next sweep",
 ];
