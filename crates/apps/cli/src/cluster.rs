@@ -11,7 +11,7 @@ pub(crate) mod scale;
 mod topology;
 mod upgrade;
 
-pub(crate) use apply::{apply, read};
+pub(crate) use apply::{EarlierDeletion, apply, read};
 pub use check::CheckTopicSetting;
 pub(crate) use check::check_topology;
 
@@ -47,7 +47,9 @@ pub fn run(global: &Global, verb: ClusterVerb, find_own_node: FindOwnNode) -> an
             }
             ClusterVerb::Scale(args) => scale::run(global, args).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
-            ClusterVerb::Apply(args) => apply(global, &admin().await?, &args).await,
+            ClusterVerb::Apply(args) => {
+                apply(global, &admin().await?, &args, EarlierDeletion::Allow).await
+            }
             ClusterVerb::LeaderRacks(verb) => leader_racks(global, &admin().await?, verb).await,
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,
             ClusterVerb::Upgrade(verb) => upgrade::run(global, &admin().await?, verb).await,

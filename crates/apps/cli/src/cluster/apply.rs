@@ -101,12 +101,28 @@ struct Item<'a> {
     error: Option<String>,
 }
 
+/// What happens to a change that makes a topic delete events sooner.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum EarlierDeletion {
+    /// It is confirmed with the other changes.
+    Allow,
+    Refuse,
+}
+
 /// Changes the cluster to match the file.
-pub(crate) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> anyhow::Result<()> {
+pub(crate) async fn apply(
+    global: &Global,
+    admin: &Admin,
+    args: &ApplyArgs,
+    earlier_deletion: EarlierDeletion,
+) -> anyhow::Result<()> {
     let topology = Topology::parse(&read(&args.file)?)
         .map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?;
     let undeclared = if args.prune { Undeclared::Prune } else { Undeclared::Keep };
-    let plan = plan(admin, &topology, undeclared).await?;
+    let mut plan = plan(admin, &topology, undeclared).await?;
+    if earlier_deletion == EarlierDeletion::Refuse {
+        Box::pin(plan.refuse_earlier_deletion(admin)).await?;
+    }
     if global.output != Format::Json {
         print_plan(&plan)?;
     }

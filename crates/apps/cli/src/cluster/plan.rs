@@ -5,6 +5,7 @@ mod access;
 mod names;
 mod queues;
 mod quotas;
+mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -15,7 +15,7 @@ use super::plan::{self, Step};
 use super::record;
 use super::release::{Live, Wanted};
 use crate::args::{ApplyArgs, Global, ScaleArgs};
-use crate::cluster::{apply, scale};
+use crate::cluster::{EarlierDeletion, apply, scale};
 use crate::exit::{CONFLICT, UNAVAILABLE, code_of};
 use crate::{connect, output, readiness, start_point};
 
@@ -88,14 +88,15 @@ async fn scale_when_available(mut hook: Hook<'_>) -> anyhow::Result<()> {
     }
 }
 
-/// Fails at once if the cluster refuses the topology. Retries until the deadline of the pod if the
-/// cluster is unavailable, or if a client has created a topic first.
+/// Fails at once if the cluster refuses the topology, or if it would delete events sooner. Retries
+/// until the deadline of the pod if the cluster is unavailable, or if a client has created a topic
+/// first.
 pub(super) async fn apply_topology(global: &Global, file: PathBuf) -> anyhow::Result<()> {
     let args = ApplyArgs { file, dry_run: false, prune: false, yes: true };
     loop {
         let attempt = async {
             let admin = connect::client(global).await?.admin();
-            apply(global, &admin, &args).await
+            apply(global, &admin, &args, EarlierDeletion::Refuse).await
         };
         let Err(error) = Box::pin(attempt).await else { return Ok(()) };
         if !matches!(code_of(&error), UNAVAILABLE | CONFLICT) {
