@@ -80,8 +80,18 @@ async fn gets_an_event(site: &Site, topic: &str) -> Result<()> {
 }
 
 async fn the_topology_hook_does_not_retry_a_refusal(site: &Site) -> Result<()> {
-    for (partitions, code, text) in [(2, 0, "1 changes made"), (1, 1, "cannot be applied")] {
-        let topic = json!({"name": "wide", "partitions": partitions});
+    let keeping =
+        |time| json!({"name": "wide", "partitions": 2, "config": {"retention-time": time}});
+    for (is_used, topic, code, text) in [
+        (false, json!({"name": "wide", "partitions": 2}), 0, "1 changes made"),
+        (false, json!({"name": "wide", "partitions": 1}), 1, "cannot be applied"),
+        (false, keeping("7d"), 0, "1 changes made"),
+        (true, keeping("7m"), 1, "cannot be applied"),
+        (true, keeping("8d"), 0, "1 changes made"),
+    ] {
+        if is_used {
+            quipu(site, "pub wide event").await?;
+        }
         let topology = json!({"apiVersion": "quipu/v1", "topics": [topic]});
         write(site, "topology", &topology.to_string())?;
 
