@@ -9,7 +9,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::command::{run, text};
-use super::layer::Layer;
+use super::layer::{FILLER, Layer};
 
 /// Allocation sizes for filling a disk, decreasing to a single block.
 const FILLER_BYTES: [u64; 3] = [64 << 20, 1 << 20, 4 << 10];
@@ -165,14 +165,11 @@ impl Disk {
 
     /// Undoes [`Self::fill`].
     pub(crate) fn clear(&self) -> Result<()> {
-        let filler = self.filler()?;
-        // The layer keeps a file open once `du` has seen it, so a removal alone would free nothing.
-        File::create(&filler).context("truncate the file that fills the disk")?;
-        std::fs::remove_file(filler).context("remove the file that fills the disk")
+        std::fs::remove_file(self.filler()?).context("remove the file that fills the disk")
     }
 
     fn filler(&self) -> Result<PathBuf> {
-        Ok(self.own()?.mounted.join("filler"))
+        Ok(self.own()?.mounted.join(FILLER))
     }
 }
 
@@ -190,23 +187,5 @@ impl Drop for Disk {
         {
             let _ = run("umount", &["-l", dir]);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clearing_frees_the_space_although_the_filler_is_open() {
-        let home = tempfile::tempdir().unwrap();
-        let own = Own { image: PathBuf::new(), mounted: home.path().to_owned() };
-        let disk = Disk { dir: own.mounted.clone(), own: Some(own), layer: None };
-        std::fs::write(disk.filler().unwrap(), "full").unwrap();
-        let open = File::open(disk.filler().unwrap()).unwrap();
-
-        disk.clear().unwrap();
-
-        assert_eq!(open.metadata().unwrap().len(), 0);
     }
 }

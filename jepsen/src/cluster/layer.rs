@@ -30,6 +30,9 @@ pub(crate) use unflushed::{Loss, Lost};
 
 /// Number of threads that serve requests, so that a flush does not block other operations.
 const THREADS: usize = 4;
+/// The file that fills a disk. It is created and removed in the backing directory, so the layer
+/// hides it: the kernel would not learn of the removal, and the layer would keep the file open.
+pub(super) const FILLER: &str = "filler";
 
 /// A FUSE layer over a directory. Dropping it unmounts it.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use super::attributes::attributes;
 use super::trouble::{Class, Operation};
 use super::unflushed::TRASH_DIR;
-use super::{Shared, State};
+use super::{FILLER, Shared, State};
 
 /// How long the kernel may cache a response. Its cache stays correct because all changes go through
 /// the kernel.
@@ -146,7 +146,7 @@ impl PassthroughFs {
             let entry = entry?;
             let is_dir = entry.file_type()?.is_dir();
             let kind = if is_dir { FileType::Directory } else { FileType::RegularFile };
-            if entry.file_name() != TRASH_DIR {
+            if !is_hidden(&entry.file_name()) {
                 names.push((entry.metadata()?.ino(), kind, entry.file_name()));
             }
         }
@@ -161,6 +161,11 @@ impl PassthroughFs {
     }
 }
 
+/// Whether an entry changes without the kernel's knowledge, so that the kernel must not see it.
+fn is_hidden(name: &OsStr) -> bool {
+    name == TRASH_DIR || name == FILLER
+}
+
 /// Replies to a request whose only result is success or an error.
 fn done(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
@@ -171,6 +176,9 @@ fn done(reply: ReplyEmpty, result: Result<(), Errno>) {
 
 impl Filesystem for PassthroughFs {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if is_hidden(name) {
+            return reply.error(Errno::ENOENT);
+        }
         let mut state = self.shared.state();
         let found = Self::place(&state, parent, name).and_then(|path| state.tree.learn(&path));
         self.entry(found, reply);

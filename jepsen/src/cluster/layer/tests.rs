@@ -196,3 +196,11 @@ fn a_file_without_a_name_can_still_be_used() {
     assert_eq!(&found, b"other");
     assert!(!path.exists());
 }
+
+#[test]
+fn the_file_that_fills_the_disk_is_neither_listed_nor_found() {
+    let Some(Scratch { _home, dir, layer }) = scratch() else { return };
+    write(layer.shared.below.join(FILLER), b"full").unwrap();
+    assert_eq!(names(&dir), Vec::<String>::new());
+    assert!(!dir.join(FILLER).exists());
+}
