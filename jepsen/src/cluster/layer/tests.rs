@@ -1,6 +1,6 @@
 //! Tests on a layer mounted over a scratch directory.
 
-use std::fs::{File, create_dir, read, read_dir, remove_file, rename, write};
+use std::fs::{File, create_dir, hard_link, read, read_dir, remove_file, rename, write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -203,4 +203,23 @@ fn the_file_that_fills_the_disk_is_neither_listed_nor_found() {
     write(layer.shared.below.join(FILLER), b"full").unwrap();
     assert_eq!(names(&dir), Vec::<String>::new());
     assert!(!dir.join(FILLER).exists());
+}
+
+#[test]
+fn a_file_with_unflushed_writes_is_released_only_when_it_cannot_return() {
+    let Some(Scratch { _home, dir, layer }) = scratch() else { return };
+    create_dir(dir.join("folder")).unwrap();
+    let paths = ["deleted", "linked", "folder/returns"].map(|name| dir.join(name));
+    for path in &paths {
+        flushed(path, b"old").write_all_at(b"new", 0).unwrap();
+    }
+    hard_link(dir.join("linked"), dir.join("link")).unwrap();
+    for path in &paths {
+        remove_file(path).unwrap();
+    }
+    sync_dir(&dir);
+    let lost = layer.lose(Loss::All).unwrap();
+    assert_eq!(read(dir.join("link")).unwrap(), b"old");
+    assert_eq!(read(dir.join("folder/returns")).unwrap(), b"old");
+    assert_eq!(lost.blocks, 2, "the layer no longer holds `deleted`");
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -184,6 +184,9 @@ impl Unflushed {
             }
         }
         self.names = left;
+        // A file without a link, even in the trash directory, cannot return after a power loss.
+        // Keeping it open would keep its disk space.
+        self.files.retain(|_, old| !old.file.metadata().is_ok_and(|found| found.nlink() == 0));
         Ok(())
     }
 
