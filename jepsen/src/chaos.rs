@@ -437,7 +437,7 @@ async fn end_workloads(
         transactions.stop().await?;
     }
     if let Some(services) = &services {
-        services.drain(client).await?;
+        services.drain(client, options.soak).await?;
     }
 
     if cluster.has_archive() {

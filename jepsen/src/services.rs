@@ -54,7 +54,7 @@ const SILENCE: Seconds = Seconds { usual: 15, patient: 90 };
 const ASK_WAIT: Duration = Duration::from_secs(1);
 /// How long a process may take to stop.
 const STOP_WAIT: Duration = Duration::from_secs(60);
-/// How long the last events may take to be handled, unless the backlog of the queue shrinks.
+/// How long the last events may take to be handled.
 const HANDLE_WAIT: Seconds = Seconds { usual: 60, patient: 120 };
 /// Maximum number of starts of one process. It allows one start per [`RESTART`] for over two hours.
 const LIVES_MAX: u64 = 10_000;
@@ -190,33 +190,43 @@ impl Services {
 
     /// Stops the services, publishers first. By then every event must be processed or be an open
     /// dead letter.
-    pub(crate) async fn drain(&self, client: &Client) -> Result<()> {
+    pub(crate) async fn drain(&self, client: &Client, is_soak: bool) -> Result<()> {
         self.end(|behavior| !behavior.reads).await?;
-        let wait = HANDLE_WAIT.with(self.patience);
-        let mut unsettled = self.unsettled_tasks(client).await.unwrap_or(u64::MAX);
-        while let Err(late) =
-            until("all events to be handled", wait, || self.check_handled(client)).await
-        {
-            // The tasks of one key run one at a time, so a long run can leave minutes of work.
-            match self.unsettled_tasks(client).await {
-                Ok(left) if left < unsettled => unsettled = left,
-                Ok(_) | Err(_) => {
-                    // The checker decides whether this is an anomaly.
-                    say(&format!("{late:#}"));
-                    break;
-                }
-            }
+        if let Err(late) = self.wait_handled(client, is_soak).await {
+            // The checker decides whether this is an anomaly.
+            say(&format!("{late:#}"));
         }
         self.end(|_| true).await?;
         Ok(())
+    }
+
+    /// A soak run repeats the wait while the backlog of the queue shrinks. The tasks of one key run
+    /// one at a time, so such a run can leave minutes of work.
+    async fn wait_handled(&self, client: &Client, is_soak: bool) -> Result<()> {
+        let wait = HANDLE_WAIT.with(self.patience);
+        let mut before = if is_soak { self.unsettled_tasks(client).await } else { None };
+        loop {
+            let handled =
+                until("all events to be handled", wait, || self.check_handled(client)).await;
+            if handled.is_ok() || !is_soak {
+                return handled;
+            }
+            match self.unsettled_tasks(client).await {
+                Some(left) if before.is_none_or(|before| left < before) => before = Some(left),
+                Some(_) | None => return handled,
+            }
+        }
     }
 
     async fn check_handled(&self, client: &Client) -> Result<()> {
         if self.has(sagas::WORKER) {
             Box::pin(sagas::check_finished(client)).await?;
         }
-        let unsettled = self.unsettled_tasks(client).await?;
-        ensure!(unsettled == 0, "the queue has {unsettled} unsettled records");
+        if self.has(QUEUE) {
+            for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
+                ensure!(queue.unavailable.is_empty() && queue.unsettled() == 0, "{queue:?}");
+            }
+        }
         for behavior in self.behaviors.iter().filter(|behavior| behavior.has_group()) {
             let group = client.admin().describe_group(behavior.name).await?;
             let lag: Option<u64> = group.partitions.iter().map(|it| it.lag).sum();
@@ -225,16 +235,11 @@ impl Services {
         Ok(())
     }
 
-    async fn unsettled_tasks(&self, client: &Client) -> Result<u64> {
-        if !self.has(QUEUE) {
-            return Ok(0);
-        }
-        let mut unsettled = 0;
-        for queue in client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await? {
-            ensure!(queue.unavailable.is_empty(), "{queue:?}");
-            unsettled += queue.unsettled();
-        }
-        Ok(unsettled)
+    /// Returns `None` if there is no queue, or if a partition of it does not respond.
+    async fn unsettled_tasks(&self, client: &Client) -> Option<u64> {
+        let found = client.queues().describe(Some(queues::TOPIC), Some(QUEUE)).await.ok()?;
+        let queue = found.first()?;
+        queue.unavailable.is_empty().then(|| queue.unsettled())
     }
 
     /// Records what the drained services have stored.
