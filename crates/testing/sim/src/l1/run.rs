@@ -138,7 +138,7 @@ pub(crate) fn run_all_apart(
     let all = Mutex::new(Census::default());
     let name = plant.map(|plant| plant.to_string());
     run_all(seeds, jobs, &|seed| {
-        if matches!(plant, Some(Planted::L2(plant)) if !has_feature_of(seed, plant)) {
+        if plant.is_some_and(|plant| !is_reachable(plant, seed)) {
             passed();
             return Ok(());
         }
@@ -152,6 +152,14 @@ pub(crate) fn run_all_apart(
         Ok(())
     })?;
     Ok(all.into_inner())
+}
+
+/// Whether the run of a seed has the feature in which a fault is planted.
+fn is_reachable(plant: Planted, seed: u64) -> bool {
+    match plant {
+        Planted::L1(_) | Planted::Archive(_) => true,
+        Planted::L2(plant) => has_feature_of(seed, plant),
+    }
 }
 
 /// Runs one seed in a child process and parses the result from its output.

@@ -117,14 +117,34 @@ impl Plan {
 /// Whether the run of a seed has the feature in which a bug is planted.
 pub(crate) fn has_feature_of(seed: u64, plant: Plant) -> bool {
     let plan = Plan::draw(seed, &mut Rng::seeded(seed));
-    if Plant::OF_WAITS.contains(&plant) {
-        plan.has_waits()
-    } else if Plant::OF_QUEUES.contains(&plant) {
-        plan.has_queues()
-    } else if Plant::OF_STREAMS.contains(&plant) {
-        plan.has_store()
-    } else {
-        true
+    match plant {
+        Plant::QueuesNotInstalled | Plant::LockIsUnchecked | Plant::SyncIsUnconfirmed => {
+            plan.has_queues()
+        }
+        Plant::CancelIsIgnored | Plant::DueIsEarly | Plant::SweepSkips => plan.has_waits(),
+        Plant::SlotIsUnchecked | Plant::SlotsNotInstalled | Plant::StreamReadIsUnconfirmed => {
+            plan.has_store()
+        }
+        Plant::CommitsAreUnfenced
+        | Plant::EpochStays
+        | Plant::GrantedEarly
+        | Plant::CommitAnsweredEarly
+        | Plant::ReadWithoutQuorum
+        | Plant::FetchSkips
+        | Plant::RetryHasNewOffset
+        | Plant::TrimIsIgnored
+        | Plant::GroupsNotInSnapshot
+        | Plant::UnknownIsSentAnew
+        | Plant::CommitsUnhandled
+        | Plant::KeepsWhatItLetGo
+        | Plant::ResumesWhereItWas
+        | Plant::SkipsInSilence
+        | Plant::EpochIsReused
+        | Plant::LostStreamHasNoEffect
+        | Plant::ResultsAreSwapped
+        | Plant::AckedBeforeCommit
+        | Plant::PositionIsIgnored
+        | Plant::RetentionFollowsTheWall => true,
     }
 }
 

@@ -103,16 +103,6 @@ impl Plant {
         Self::StreamReadIsUnconfirmed,
     ];
 
-    /// The planted bugs that need a queue.
-    pub(super) const OF_QUEUES: [Self; 3] =
-        [Self::QueuesNotInstalled, Self::LockIsUnchecked, Self::SyncIsUnconfirmed];
-    /// The planted bugs that need a queue with delays or hot keys.
-    pub(super) const OF_WAITS: [Self; 3] =
-        [Self::CancelIsIgnored, Self::DueIsEarly, Self::SweepSkips];
-    /// The planted bugs that need a store.
-    pub(super) const OF_STREAMS: [Self; 3] =
-        [Self::SlotIsUnchecked, Self::SlotsNotInstalled, Self::StreamReadIsUnconfirmed];
-
     /// The name in `quipu_failpoint_names::PLANTS`, if the bug is planted in product code.
     pub(super) const fn of_the_product(self) -> Option<&'static str> {
         match self {
