@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use quipu_client::{Client, ErrorCode};
 use quipu_testkit::SlowDisk;
+use quipu_types::limits::BACKUP_IDLE_MAX;
 
 use crate::checker::{Checker, Report, Verdict};
 use crate::cluster::{Cluster, FaultEquipment, Lab};
@@ -441,7 +442,7 @@ async fn end_workloads(
     }
 
     if cluster.has_archive() {
-        let hold = if options.soak { soak::ABANDONED_HOLD } else { Duration::ZERO };
+        let hold = if options.soak { BACKUP_IDLE_MAX } else { Duration::ZERO };
         workload::release_all(recorder, cluster, client, hold).await?;
     }
 

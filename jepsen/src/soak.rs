@@ -5,6 +5,6 @@ mod backups;
 mod trend;
 mod usage;
 
-pub(crate) use backups::{ABANDONED_HOLD, Backups};
+pub(crate) use backups::Backups;
 pub(crate) use trend::restarts_end;
 pub(crate) use usage::Usage;

@@ -17,8 +17,6 @@ use crate::say::say;
 const PAUSE: Duration = Duration::from_secs(20);
 /// Timeout for one command.
 const COMMAND_WAIT: Duration = Duration::from_secs(300);
-/// How long a node keeps the segments of a backup whose command was killed or cut off.
-pub(crate) const ABANDONED_HOLD: Duration = Duration::from_secs(300);
 /// The names of the location and of the key file in the run's directory.
 const LOCATION: &str = "backups";
 const KEY_FILE: &str = "backup.key";

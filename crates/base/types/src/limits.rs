@@ -228,6 +228,9 @@ pub const REGISTRY_VERSIONS_MAX: usize = 100_000;
 /// Maximum number of versions per subject, including soft-deleted ones. A transitive compatibility
 /// check compares all of them.
 pub const SUBJECT_VERSIONS_MAX: usize = 1_000;
+/// How long a node keeps the view of a backup without a call. After that, a command that was killed
+/// or cut off no longer prevents the deletion of segments.
+pub const BACKUP_IDLE_MAX: Duration = Duration::from_secs(300);
 
 const _: () =
     assert!(PARTITION_PRODUCERS_MAX * 12 + 3 * PARTITION_BATCHES_KEPT * 24 < BATCH_BYTES_MAX);

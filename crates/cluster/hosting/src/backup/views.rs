@@ -9,12 +9,11 @@ use parking_lot::Mutex;
 use quipu_metadata::Image;
 use quipu_runtime::Clock;
 use quipu_shard::ShardView;
+use quipu_types::limits::BACKUP_IDLE_MAX;
 use quipu_types::{Offset, PartitionId, ShardId};
 
 use super::Item;
 
-/// A view is dropped after this long without a call.
-const IDLE_MAX: Duration = Duration::from_secs(300);
 /// Beyond this number, a new view displaces the view that was idle longest, because its backup has
 /// probably ended.
 const VIEWS_MAX: usize = 8;
@@ -71,7 +70,7 @@ impl Views {
             return false;
         };
         let mut partitions = view.shards.values().flat_map(ShardView::partitions);
-        let why = if clock.monotonic().saturating_sub(used_at) > IDLE_MAX {
+        let why = if clock.monotonic().saturating_sub(used_at) > BACKUP_IDLE_MAX {
             "its command no longer calls"
         } else if is_disk_low && partitions.any(|it| it.handle.progress() != it.progress) {
             "the disk is low"
@@ -134,7 +133,7 @@ mod tests {
         assert!(
             !views.retain_if_needed(1, &clock, false) && views.retain_if_needed(2, &clock, false)
         );
-        tokio::time::advance(IDLE_MAX).await;
+        tokio::time::advance(BACKUP_IDLE_MAX).await;
         assert!(
             views.retain_if_needed(0, &clock, false) && !views.retain_if_needed(2, &clock, false)
         );
