@@ -22,6 +22,9 @@ impl Family for Presence {
                     (Status::Fail, _) => aborted(log, append, out),
                     (Status::Ok, Acks::Leader) => provisional(log, append, &run.course, out),
                     (Status::Ok, Acks::None) => unconfirmed(log, append, out),
+                    (Status::Ok, Acks::Quorum) if log.base_of(append).is_none() => {
+                        lost_without_offset(log, append, out);
+                    }
                     _ => lost(log, append, highest, out),
                 }
             }
@@ -67,6 +70,21 @@ fn lost(log: &Log, append: &Append, highest: Option<u64>, out: &mut Findings) {
         let lines = [append.invoked.line, append.done.evidence()];
         out.report(anomaly, &log.name, &[offset], &lines, || {
             format!("value {} belongs at offset {offset} and no read returned it", sent.id)
+        });
+    }
+}
+
+/// Reports an append that a quorum acknowledged without an offset, and that no read returned. If
+/// the log start has advanced, its records may have been deleted instead.
+fn lost_without_offset(log: &Log, append: &Append, out: &mut Findings) {
+    if log.log_start > 0 || !log.is_read_to_the_end() {
+        return;
+    }
+
+    for (_, sent) in values(log, append) {
+        let lines = [append.invoked.line, append.done.evidence()];
+        out.report(Anomaly::Unseen, &log.name, &[], &lines, || {
+            format!("value {} was acknowledged without an offset and no read returned it", sent.id)
         });
     }
 }
