@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::framework::leaders;
 use quipu_client::{Admin, Result};
-use quipu_types::TopicName;
+use quipu_types::{TopicName, glob};
 
 use super::{Plan, Planned, Refused, Step};
 
@@ -63,7 +63,7 @@ fn refusal(Planned { change, step }: &Planned, used: &[String]) -> Option<Refuse
     {
         format!("quipu topic alter {name}{}", flags(&settings.set))
     } else if let Step::SetPolicy(policy) = step
-        && used.iter().any(|topic| may_match(name, topic))
+        && used.iter().any(|topic| glob::matches(name, topic))
     {
         format!("quipu policy set '{name}'{}", flags(&policy.config))
     } else {
@@ -75,11 +75,6 @@ fn refusal(Planned { change, step }: &Planned, used: &[String]) -> Option<Refuse
          values, or, if it is intended, run `{command}` and repeat the upgrade or sync"
     );
     Some(Refused { kind: change.kind, name: name.clone(), reason })
-}
-
-/// Ignores the text after the first `*`, so it may be true for a topic that does not match.
-fn may_match(pattern: &str, topic: &str) -> bool {
-    pattern.split_once('*').map_or(pattern == topic, |(prefix, _)| topic.starts_with(prefix))
 }
 
 fn flags(settings: &BTreeMap<String, String>) -> String {
@@ -117,6 +112,7 @@ mod tests {
             (POLICY, "fees.v1", Some("policy set 'fees.v1'")),
             (POLICY, "fees", None),
             (POLICY, "hr.*", None),
+            (POLICY, "*.v2", None),
         ] {
             let refused = refusal(&shortening(kind, name), &used);
             let advice = refused.as_ref().and_then(|it| it.reason.split('`').nth(1));
