@@ -108,7 +108,11 @@ async fn a_command_that_deletes_events_sooner_needs_confirmation() -> Result<()>
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new("fees").set("retention-time", "30d")).await?;
     client.publish(NewRecord::new("fees", "1")).await?;
+    let file = "{apiVersion: quipu/v1, topics: [{name: fees, config: {retention-time: 1d}}]}";
+    std::fs::write(operator.home().join("short.yaml"), file)?;
     for (command, code, text) in [
+        ("cluster apply -f short.yaml", 2, "delete events sooner in 1 topic: pass --yes"),
+        ("cluster apply -f short.yaml --dry-run", 0, "including existing ones: fees"),
         ("topic alter fees -c retention-time=1d", 2, "pass --yes"),
         ("topic alter fees -c retention-bytes=1GiB", 2, "pass --yes"),
         ("topic alter fees -c cleanup-policy=compact", 2, "pass --yes"),

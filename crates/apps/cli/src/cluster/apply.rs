@@ -1,6 +1,7 @@
 //! `quipu cluster export` and `quipu cluster apply`: a cluster's topics, policies, roles and users
 //! as a file.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
@@ -14,7 +15,7 @@ use super::plan::{Change, Plan, Planned, Refused, Step, Undeclared, plan};
 use super::quota_spec::QuotaSpec;
 use super::topology::Topology;
 use crate::args::{ApplyArgs, ExportArgs, Format, Global};
-use crate::confirm::confirm;
+use crate::confirm::{confirm, warn_of};
 use crate::exit::{CONFLICT, FAILED, Failure, UNAVAILABLE};
 use crate::racks::Placement;
 use crate::{output, racks};
@@ -102,10 +103,10 @@ struct Item<'a> {
 }
 
 /// What happens to a change that makes a topic delete events sooner.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(crate) enum EarlierDeletion {
-    /// It is confirmed with the other changes.
-    Allow,
+    /// A warning names its topics, and it is confirmed with the other changes.
+    Confirm,
     Refuse,
 }
 
@@ -120,13 +121,18 @@ pub(crate) async fn apply(
         .map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?;
     let undeclared = if args.prune { Undeclared::Prune } else { Undeclared::Keep };
     let mut plan = plan(admin, &topology, undeclared).await?;
-    if earlier_deletion == EarlierDeletion::Refuse {
-        Box::pin(plan.refuse_earlier_deletion(admin)).await?;
-    }
+    let shortened = match earlier_deletion {
+        EarlierDeletion::Confirm => Box::pin(plan.shortened_topics(admin)).await?,
+        EarlierDeletion::Refuse => {
+            Box::pin(plan.refuse_earlier_deletion(admin)).await?;
+            BTreeSet::new()
+        }
+    };
     if global.output != Format::Json {
         print_plan(&plan)?;
     }
     racks::warn_of_placements(admin, &placements(&plan)).await;
+    warn_of(deletion_warning(&shortened));
 
     let is_refused = !plan.refused.is_empty();
     if is_refused || args.dry_run || plan.changes.is_empty() {
@@ -143,7 +149,7 @@ pub(crate) async fn apply(
         return Ok(());
     }
 
-    confirm("apply", args.yes, &consequence(&plan))?;
+    confirm("apply", args.yes, &consequence(&plan, &shortened))?;
     let results = apply_plan(admin, &plan).await;
     print_json_report(global, args, &plan, &results)?;
     if plan.changes.iter().any(|planned| matches!(planned.step, Step::Access(_))) {
@@ -220,16 +226,29 @@ fn placements(plan: &Plan) -> Vec<Placement<'_>> {
     placements
 }
 
-fn consequence(plan: &Plan) -> String {
-    let deletions = plan.changes.iter().filter(|planned| planned.step.deletes()).count();
-    let changes = plan.changes.len();
-    if deletions == 0 {
-        return format!("makes {changes} changes");
+fn deletion_warning(shortened: &BTreeSet<String>) -> Option<String> {
+    if shortened.is_empty() {
+        return None;
     }
-    format!(
-        "makes {changes} changes, of which {deletions} are deletions, including the events of \
-         deleted topics"
-    )
+    let topics = Vec::from_iter(shortened.iter().map(String::as_str)).join(", ");
+    Some(format!(
+        "these topics may delete events sooner, permanently and including existing ones: {topics}"
+    ))
+}
+
+fn consequence(plan: &Plan, shortened: &BTreeSet<String>) -> String {
+    let mut parts = vec![format!("makes {} changes", plan.changes.len())];
+    let deletions = plan.changes.iter().filter(|planned| planned.step.deletes()).count();
+    if deletions > 0 {
+        parts.push(format!(
+            "of which {deletions} are deletions, including the events of deleted topics"
+        ));
+    }
+    if !shortened.is_empty() {
+        let topics = output::counted(shortened.len(), "topic");
+        parts.push(format!("and may delete events sooner in {topics}"));
+    }
+    parts.join(", ")
 }
 
 /// The result of a change.
