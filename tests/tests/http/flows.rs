@@ -69,6 +69,7 @@ pub(super) async fn a_saga_opens_at_its_failed_step(plain: &Plain) -> Result<()>
     }
 
     let lines = "flow start admission 4 --key stuck --wait 1m => 1 the hold is locked
+        flow get admission/stuck => 0 undo   the compensation of check-bed failed: the hold is locked
         flow list admission --unfinished => 0 admission/stuck
         flow retry admission/4711 => 6 COMPENSATED
         flow start admission 1 --key good => 0
