@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{End, ErrorCode, NewTopic, Start, TopicChange, TopicDescription};
@@ -11,7 +12,10 @@ use quipu_types::Effect;
 use tokio::time::timeout;
 
 use super::history::TOPIC;
-use super::rig::{Bucket, Rig, WAIT, archived};
+use super::rig::{Bucket, Rig, WAIT, archived, force_location};
+
+/// Several checkpoint intervals of the rig.
+const METADATA_CHECKPOINT_WAIT: Duration = Duration::from_secs(3);
 
 fn check_refused(result: quipu_client::Result<TopicDescription>, remedy: &str) -> Result<()> {
     let error = result.err().with_context(|| format!("accepted, in place of {remedy:?}"))?;
@@ -143,7 +147,7 @@ async fn restart_and_serve(rig: &mut Rig, location: &str, number: u64) -> Result
     let node = rig.cluster.node(1);
     let status = node.terminate(WAIT).await?;
     ensure!(status.success(), "{status}");
-    node.set_flag(&format!("archive.url={location}"));
+    force_location(node, location)?;
     node.start()?;
 
     rig.fill(TOPIC, number..number + 1).await?;
@@ -176,4 +180,38 @@ async fn a_node_starts_serves_the_tail_and_stops_while_its_bucket_is_unreachable
     rig.wait_released(TOPIC).await?;
     rig.check_history(0..7).await?;
     rig.cluster.wait_healthy().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: waits for a checkpoint, and starts a node five times"]
+async fn a_node_refuses_a_changed_location_unless_the_archive_is_there() -> Result<()> {
+    let mut rig = Rig::with_topic(1, &[]).await?;
+    let former = rig.bucket.path().display().to_string();
+    rig.extend(0..4).await?;
+    // A starting node knows only the metadata of its last checkpoint.
+    tokio::time::sleep(METADATA_CHECKPOINT_WAIT).await;
+
+    let other = Bucket::new()?;
+    let remedy = format!("set it to {former:?} again");
+    let node = rig.cluster.node(1);
+    node.terminate(WAIT).await?;
+    for (url, cause) in [
+        (other.path().display().to_string(), "copy the folder"),
+        (format!("{former}-unmounted"), "check the path, and that its volume is mounted"),
+        (String::new(), "until all archived topics are deleted"),
+    ] {
+        let logged_bytes = node.log().len();
+        node.set_flag(&format!("archive.url={url}"));
+        node.start()?;
+        let status = node.wait_exit(WAIT).await?;
+
+        let log = node.log().split_off(logged_bytes);
+        ensure!(!status.success() && log.contains(&remedy) && log.contains(cause), "{log}");
+    }
+
+    fs::rename(&former, other.path())?;
+    node.set_flag(&format!("archive.url={}", other.path().display()));
+    node.start()?;
+    rig.cluster.wait_healthy().await?;
+    rig.check_history(0..4).await
 }

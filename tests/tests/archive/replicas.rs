@@ -8,13 +8,13 @@ use quipu_client::{NodeId, ShardId};
 use quipu_testkit::{metrics, replicas, until};
 
 use super::history::TOPIC;
-use super::rig::{Bucket, Rig, VALUE_BYTES, WAIT};
+use super::rig::{Bucket, Rig, VALUE_BYTES, WAIT, force_location};
 use crate::storage::damage::{are_whole, rot, segments};
 
 async fn restart_with_location(rig: &mut Rig, node: u64, directory: &Path) -> Result<()> {
     let process = rig.cluster.node(node);
     process.terminate(WAIT).await?;
-    process.set_flag(&format!("archive.url={}", directory.display()));
+    force_location(process, &directory.display().to_string())?;
     process.start()
 }
 

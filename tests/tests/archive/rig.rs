@@ -191,6 +191,13 @@ impl Rig {
     }
 }
 
+/// Gives a stopped node a location that it does not check, as if its mount had changed.
+pub(crate) fn force_location(node: &mut NodeProcess, url: &str) -> Result<()> {
+    fs::write(node.dir().join("data/archive-url"), url)?;
+    node.set_flag(&format!("archive.url={url}"));
+    Ok(())
+}
+
 fn has_batches(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "log")
 }

@@ -33,6 +33,7 @@ pub use claim::ClaimPlan;
 pub use erasure::{is_erased, searched_end};
 pub use error::ArchiverError;
 pub use sweep::Garbage;
+pub use tokens::check_exists;
 pub use verify::{ObjectFault, Verified, confirm_stored};
 
 pub use self::metrics::describe as describe_metrics;

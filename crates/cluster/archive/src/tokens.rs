@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use quipu_bucket::BucketClient;
+use quipu_types::ArchiveId;
 
 use crate::error::{ArchiverError, Result};
 use crate::folder::Root;
@@ -21,6 +23,15 @@ const TOKENS_KEPT: usize = 2;
 const LISTED_MAX: usize = 1_000;
 
 pub(crate) type Tokens = BTreeSet<u64>;
+
+/// Checks that the bucket has the archive with this id.
+///
+/// # Errors
+/// [`ArchiverError::WrongLocation`], or the bucket is unavailable.
+pub async fn check_exists(bucket: BucketClient, id: ArchiveId) -> Result<()> {
+    let root = Root { bucket, id };
+    root.list_tokens().await.map(drop)
+}
 
 impl Root {
     fn owner_folder(&self) -> String {

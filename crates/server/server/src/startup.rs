@@ -1,5 +1,6 @@
 //! The startup sequence. Each step depends on the previous ones, and `shutdown` reverses the order.
 
+mod archive;
 mod http_port;
 mod kafka;
 pub(crate) mod local;
@@ -151,6 +152,7 @@ pub(crate) async fn start(
     progress.enter("opening the data directory");
     let (mut local, config) = open(config, &security, clock, tasks, progress, &mut ports).await?;
     let config = &config;
+    archive::check_url(config, bucket.clone(), local.images.image(), clock).await?;
     let id = local.identity.node();
     let peer_identity = local.identity.peer_identity();
 

@@ -11,7 +11,8 @@ pub(super) const SETTINGS: &[Setting] = &[
              path of a directory that all nodes share. The bucket or the directory must exist, \
              and every node needs the same one. The variables AWS_ACCESS_KEY_ID, \
              AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL configure S3. A node starts \
-             even if the location is unreachable.",
+             even if the location is unreachable. While topics are archived, it refuses a changed \
+             value unless it finds the archive there.",
     },
     Setting {
         key: "archive.cache-bytes",
