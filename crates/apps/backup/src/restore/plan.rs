@@ -119,6 +119,7 @@ impl Plan {
         let last = if request.at.is_some() { newest } else { unfinished_backup.unwrap_or(newest) };
         let mut manifest =
             select_manifest(&repository, &backups, last, &request.scope, observer).await?;
+        let archive_warning = former_archive_warning(&manifest, &request.scope);
         let omitted = manifest
             .topics
             .extract_if(.., |topic| OWN_TOPICS.contains(&topic.name.as_str()))
@@ -131,7 +132,8 @@ impl Plan {
             return Err(RestoreError::Level { backup, cluster });
         }
 
-        let warnings = coordinator_warnings(&manifest);
+        let mut warnings = coordinator_warnings(&manifest);
+        warnings.extend(archive_warning);
         repository.end_transactions(&mut manifest)?;
         let losses = find_losses(&repository, &mut manifest, &request, observer).await?;
         let (erasures, lost_erasures) =
@@ -502,6 +504,22 @@ fn coordinator_warnings(manifest: &Manifest) -> Vec<String> {
         ));
     }
     warnings
+}
+
+/// A backup does not name the archive's folder, so the id of its largest topic identifies it.
+fn former_archive_warning(manifest: &Manifest, scope: &Scope) -> Option<String> {
+    if *scope != Scope::Cluster {
+        return None;
+    }
+    let is_archived = |topic: &&Topic| topic.config.get("archive").is_some_and(|it| it == "on");
+    let largest = manifest.topics.iter().filter(is_archived).max_by_key(|topic| topic.bytes())?;
+    Some(format!(
+        "the former cluster's folder in the archive keeps its events, unencrypted, and this \
+         cluster's retention and erasures do not reach it; once the restore has finished and the \
+         former cluster will never run again, delete the folder that has the subfolder {}: see \
+         docs/how-to/archive.md#after-a-restore",
+        largest.id
+    ))
 }
 
 /// Fails at the first loss, unless the request accepts losses.
