@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
 use quipu_proto::v1::DescribeClusterRequest;
 use quipu_proto::v1::cluster_client::ClusterClient;
 use quipu_runtime::free_ports;
 use quipu_testkit::{Cluster, ClusterOptions, metrics, until};
+use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use crate::cli::operator::Operator;
@@ -71,6 +73,22 @@ async fn doctor_finds_a_kafka_address_that_leads_to_the_native_port() -> Result<
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_warns_of_a_port_that_has_closed_silent_connections() -> Result<()> {
+    const LIMIT: usize = 16;
+    let mut options = ClusterOptions { nodes: 1, ..<_>::default() };
+    options.settings.push(format!("limits.connections-per-address={LIMIT}"));
+    let cluster = Cluster::start_with(options).await?;
+    let address = cluster.nodes()[0].client_address();
+    let _silent = try_join_all((0..=LIMIT).map(|_| TcpStream::connect(address))).await?;
+
+    // The port accepts connections in order, so the eviction precedes the first request.
+    let args = ["doctor", "--interval", "10ms", "-o", "json"];
+    let doctor = Operator::of(&cluster)?.run(&args).await?;
+    ensure!(doctor.stdout.contains("its client port has closed connections"), "{doctor:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
