@@ -254,7 +254,7 @@ networkPolicy:
 
 topology:
   # -- Version of the format. The keys of `topology` are those of a file for `quipu cluster apply`. A hook
-  # applies them after each install and upgrade, and deletes nothing.
+  # applies them after each install and upgrade. Of the removed items, only users and user groups are deleted.
   apiVersion: quipu/v1
   # -- Pattern for the names of new topics. Empty removes the rule, and null leaves it unchanged.
   topicNameRule: null

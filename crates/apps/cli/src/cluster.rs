@@ -48,7 +48,7 @@ pub fn run(global: &Global, verb: ClusterVerb, find_own_node: FindOwnNode) -> an
             ClusterVerb::Scale(args) => scale::run(global, args).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
             ClusterVerb::Apply(args) => {
-                apply(global, &admin().await?, &args, EarlierDeletion::Confirm).await
+                apply(global, &admin().await?, &args, EarlierDeletion::Confirm, None).await
             }
             ClusterVerb::LeaderRacks(verb) => leader_racks(global, &admin().await?, verb).await,
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,

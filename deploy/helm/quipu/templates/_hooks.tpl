@@ -12,6 +12,11 @@ account: {{ quote $account }}
 {{- end }}
 maintenance: {{ ternary .Values.maintenance.volumes list .Values.stopped | default list | toJson }}
 logins: {{ include "quipu.logins" . }}
+{{- range $key := list "users" "groups" }}
+{{- $names := list }}
+{{- range get (default dict $.Values.topology) $key | default list }}{{ $names = append $names .name }}{{ end }}
+{{ $key }}: {{ toJson $names }}
+{{- end }}
 hasAdmissionPolicy: {{ include "quipu.hasAdmissionPolicy" . | empty | not }}
 lowerReplication: {{ .Values.scaling.lowerReplication }}
 timeout: {{ int .Values.scaling.timeoutSeconds }}s

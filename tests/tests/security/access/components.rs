@@ -38,6 +38,7 @@ async fn components_have_the_rights_that_they_need_and_no_others() -> Result<()>
     cases! {
         site;
         the_topology_hook_does_not_retry_a_refusal
+        the_topology_hook_marks_only_the_users_that_it_declares
         rules_emit_and_store_ticks_and_dead_letters
         sinks_decode_copy_reject_and_skip_erased_events
         nothing_was_denied
@@ -99,6 +100,19 @@ async fn the_topology_hook_does_not_retry_a_refusal(site: &Site) -> Result<()> {
         let ended = tokio::time::timeout(WAIT, hook).await??;
         ensure!(ended.code == Some(code) && ended.stderr.contains(text), "{ended:?}");
     }
+    Ok(())
+}
+
+async fn the_topology_hook_marks_only_the_users_that_it_declares(site: &Site) -> Result<()> {
+    quipu(site, "user set by-hand --role viewer").await?;
+    write(site, "topology", "apiVersion: quipu/v1\nusers: [{name: ana, roles: [viewer]}]")?;
+    quipu(site, "kubernetes topology-hook topology").await?;
+
+    let users = site.client.admin().list_access().await?.users;
+    let has = |name: &str, roles: &str| {
+        users.iter().any(|user| user.name == name && user.roles.join(" ") == roles)
+    };
+    ensure!(has("ana", "chart.topology viewer") && has("by-hand", "viewer"), "{users:?}");
     Ok(())
 }
 

@@ -110,15 +110,19 @@ pub(crate) enum EarlierDeletion {
     Refuse,
 }
 
-/// Changes the cluster to match the file.
+/// Changes the cluster to match the file. Its users and user groups also get the role `marker`.
 pub(crate) async fn apply(
     global: &Global,
     admin: &Admin,
     args: &ApplyArgs,
     earlier_deletion: EarlierDeletion,
+    marker: Option<&str>,
 ) -> anyhow::Result<()> {
-    let topology = Topology::parse(&read(&args.file)?)
+    let mut topology = Topology::parse(&read(&args.file)?)
         .map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?;
+    if let Some(role) = marker {
+        topology.mark(role);
+    }
     let undeclared = if args.prune { Undeclared::Prune } else { Undeclared::Keep };
     let mut plan = plan(admin, &topology, undeclared).await?;
     let shortened = match earlier_deletion {

@@ -212,6 +212,22 @@ impl Topology {
         Ok(topology)
     }
 
+    /// Declares a role without rules, and adds it to each user and user group, if there is any.
+    pub(super) fn mark(&mut self, role: &str) {
+        let of_users = self.users.iter_mut().flatten().map(|user| &mut user.roles);
+        let of_groups = self.groups.iter_mut().flatten().map(|group| &mut group.roles);
+        let role_lists: Vec<_> = of_users.chain(of_groups).collect();
+        if role_lists.is_empty() {
+            return;
+        }
+
+        for roles in role_lists {
+            roles.push(role.to_owned());
+        }
+        let marker = RoleSpec { name: role.to_owned(), allow: Vec::new(), deny: Vec::new() };
+        self.roles.get_or_insert_default().push(marker);
+    }
+
     /// The file's text.
     pub(super) fn text(&self) -> anyhow::Result<String> {
         Ok(serde_saphyr::to_string(self)?)

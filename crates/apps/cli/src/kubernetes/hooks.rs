@@ -44,7 +44,7 @@ pub(super) async fn before(global: &Global) -> anyhow::Result<()> {
     hook.record_size(record::ACCEPTED).await
 }
 
-/// Deletes the logins of removed components, and waits until new nodes have received replicas.
+/// Deletes the logins that the values no longer have, and waits until new nodes have received replicas.
 pub(super) async fn after(global: &Global) -> anyhow::Result<()> {
     let hook = Hook::start(global).await?;
     let api = hook.api.clone();
@@ -96,7 +96,7 @@ pub(super) async fn apply_topology(global: &Global, file: PathBuf) -> anyhow::Re
     loop {
         let attempt = async {
             let admin = connect::client(global).await?.admin();
-            apply(global, &admin, &args, EarlierDeletion::Refuse).await
+            apply(global, &admin, &args, EarlierDeletion::Refuse, Some(logins::DECLARED)).await
         };
         let Err(error) = Box::pin(attempt).await else { return Ok(()) };
         if !matches!(code_of(&error), UNAVAILABLE | CONFLICT) {
@@ -256,7 +256,7 @@ impl<'a> Hook<'a> {
         if global.credentials.tls_cert.is_none() {
             return Ok(());
         }
-        logins::prune(&global, &self.wanted.logins).await
+        logins::prune(&global, &self.wanted).await
     }
 
     /// Uneven load alone is no reason to scale, so that a sync does not undo manual moves.

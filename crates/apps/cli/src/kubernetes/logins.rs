@@ -1,4 +1,4 @@
-//! The logins of components. See `docs/adr/2027-01-02-components-in-the-chart.md`.
+//! The logins that the chart manages. See `docs/adr/2027-01-02-components-in-the-chart.md`.
 
 use std::cmp::Reverse;
 use std::convert::Infallible;
@@ -7,17 +7,22 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use quipu_client::{
-    AccessChange, Enforcement, NewToken, Role, RolesAndUsers, Token, TokenSource, User, stop_signal,
+    AccessChange, Enforcement, NewToken, Role, RolesAndUsers, Token, TokenSource, User, UserGroup,
+    stop_signal,
 };
 use quipu_insight::doctor::views::wall_ms;
 use tokio::time::sleep;
 
+use super::release::Wanted;
 use crate::args::Global;
 use crate::connect::{self, Target};
 use crate::output;
 
 /// The roles and users with this prefix belong to the chart.
 pub(super) const PREFIX: &str = "chart.";
+/// A role without rules, which distinguishes the users and user groups of `topology` from those
+/// that were set by hand. It is stored in the cluster, so a restore keeps the distinction.
+pub(super) const DECLARED: &str = "chart.topology";
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// A token is replaced this long before it expires.
@@ -105,31 +110,105 @@ fn surplus(mut tokens: Vec<Token>, user: &str, now_ms: i64) -> Vec<Token> {
     tokens.into_iter().skip(TOKENS_KEPT).collect()
 }
 
-/// Deletes the logins of all other components, which revokes their tokens.
-pub(super) async fn prune(global: &Global, kept: &[String]) -> anyhow::Result<()> {
+/// Deletes the chart's logins that the values no longer have, which revokes their tokens.
+pub(super) async fn prune(global: &Global, wanted: &Wanted) -> anyhow::Result<()> {
     let admin = connect::client(global).await?.admin();
     let RolesAndUsers { roles, users } = admin.list_access().await?;
-    let is_removed =
-        |name: &str| name.strip_prefix(PREFIX).is_some_and(|id| kept.iter().all(|it| it != id));
-
-    let mut changes = Vec::new();
-    // A disabled user cannot be deleted. It only loses its role.
-    for user in users.into_iter().filter(|it| is_removed(&it.name) && !it.is_disabled) {
-        output::note(&format!("deleting the user {}", user.name));
-        changes.push(AccessChange::DeleteUser(user.name));
-    }
-    for role in roles.into_iter().filter(|it| is_removed(&it.name)) {
-        changes.push(AccessChange::DeleteRole(role.name));
-    }
+    let groups = admin.list_issuers().await?.groups;
+    let changes = deletions(wanted, roles, users, groups);
     if !changes.is_empty() {
-        admin.change_access(changes).await?;
+        let outcome = admin.change_access(changes).await;
+        outcome.context("the users and user groups that left the values still have access")?;
     }
     Ok(())
+}
+
+fn deletions(
+    wanted: &Wanted,
+    roles: Vec<Role>,
+    users: Vec<User>,
+    groups: Vec<UserGroup>,
+) -> Vec<AccessChange> {
+    let is_of_removed_component = |name: &str| {
+        name.strip_prefix(PREFIX).is_some_and(|id| wanted.logins.iter().all(|it| it != id))
+    };
+    let is_marked = |roles: &[String]| roles.iter().any(|role| role == DECLARED);
+
+    let mut changes = Vec::new();
+    // A disabled user has no access, and cannot be deleted.
+    for user in users.into_iter().filter(|it| !it.is_disabled) {
+        let has_left_topology = is_marked(&user.roles) && !wanted.users.contains(&user.name);
+        if has_left_topology || is_of_removed_component(&user.name) {
+            output::note(&format!("deleting the user {}", user.name));
+            changes.push(AccessChange::DeleteUser(user.name));
+        }
+    }
+    for group in groups {
+        if is_marked(&group.roles) && !wanted.groups.contains(&group.name) {
+            output::note(&format!("deleting the user group {}", group.name));
+            changes.push(AccessChange::DeleteGroup(group.name));
+        }
+    }
+    for role in roles {
+        if role.name != DECLARED && is_of_removed_component(&role.name) {
+            changes.push(AccessChange::DeleteRole(role.name));
+        }
+    }
+    changes
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sync_deletes_only_what_the_chart_has_set_and_the_values_no_longer_have() {
+        let role = |name: &str| Role {
+            name: name.to_owned(),
+            allow: Vec::new(),
+            deny: Vec::new(),
+            is_built_in: false,
+        };
+        let user = |name: &str, role: &str| User {
+            name: name.to_owned(),
+            roles: vec!["clerk".to_owned(), role.to_owned()],
+            is_disabled: false,
+        };
+        let group = |name: &str, role: &str| UserGroup {
+            name: name.to_owned(),
+            roles: vec![role.to_owned()],
+        };
+        let wanted = Wanted {
+            logins: vec!["backup".to_owned()],
+            users: vec!["kept".to_owned()],
+            groups: vec!["corp/kept".to_owned()],
+            ..Wanted::default()
+        };
+        let roles = ["clerk", DECLARED, "chart.backup", "chart.sinks.old"].map(role).to_vec();
+        let users = vec![
+            user("kept", DECLARED),
+            user("removed", DECLARED),
+            user("by-hand", "viewer"),
+            User { is_disabled: true, ..user("disabled", DECLARED) },
+            user("chart.backup", "chart.backup"),
+            user("chart.sinks.old", "chart.sinks.old"),
+        ];
+        let groups = vec![
+            group("corp/kept", DECLARED),
+            group("corp/removed", DECLARED),
+            group("corp/by-hand", "clerk"),
+        ];
+
+        assert_eq!(
+            deletions(&wanted, roles, users, groups),
+            [
+                AccessChange::DeleteUser("removed".to_owned()),
+                AccessChange::DeleteUser("chart.sinks.old".to_owned()),
+                AccessChange::DeleteGroup("corp/removed".to_owned()),
+                AccessChange::DeleteRole("chart.sinks.old".to_owned()),
+            ]
+        );
+    }
 
     #[test]
     fn only_the_oldest_valid_tokens_of_the_user_are_revoked() {

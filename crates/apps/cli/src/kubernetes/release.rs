@@ -30,6 +30,10 @@ pub(super) struct Wanted {
     pub(super) maintenance: Vec<u64>,
     /// The components that have a login, such as `sinks.lake`.
     pub(super) logins: Vec<String>,
+    /// The names in `topology.users`.
+    pub(super) users: Vec<String>,
+    /// The names in `topology.groups`.
+    pub(super) groups: Vec<String>,
     pub(super) has_admission_policy: bool,
     pub(super) lower_replication: bool,
     pub(super) timeout: String,
