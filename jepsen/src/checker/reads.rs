@@ -44,10 +44,16 @@ impl Family for Reads {
             }
             (
                 Call::ListOffsets { partition },
-                Some(Outcome::Offsets { high_watermark: end, .. }),
+                Some(Outcome::Offsets { log_start, high_watermark: end }),
             ) => {
                 let (invoked, done) = (Some(op.open.invoked), op.done);
-                run.logs.get_mut(partition).ends.push(End { invoked, done, end: *end });
+                let log = run.logs.get_mut(partition);
+                log.ends.push(End { invoked, done, end: *end });
+
+                // The response to a fetch of an empty partition has no bounds.
+                if log_start == end && run.course.in_final_reads() {
+                    log.final_end = log.final_end.max(Some(*end));
+                }
             }
             _ => {}
         }
