@@ -392,7 +392,11 @@ async fn load(
     let dir = options.run_dir();
     let backups =
         options.soak.then(|| Backups::start(cluster.operator(), &dir, end)).transpose()?;
-    let usage = options.soak.then(|| Usage::start(&dir, options.time)).transpose()?;
+    let usage = if options.soak {
+        Some(Box::pin(Usage::start(cluster.operator(), &dir, options.time)).await?)
+    } else {
+        None
+    };
     let nemesis = Nemesis::new(recorder.clone(), load.leads(), services.as_ref(), usage);
     let mut remarks = nemesis.follow(plan, cluster).await?;
     tokio::time::sleep_until(end).await;

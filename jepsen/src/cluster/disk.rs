@@ -144,9 +144,10 @@ impl Disk {
         self.du(&[])
     }
 
-    /// The same without the old data of rebuilds, which stays until an operator deletes it.
-    pub(crate) fn taken_outside_quarantine(&self) -> Result<u64> {
-        self.du(&["--exclude=quarantine"])
+    /// The same without the partitions of one topic, and without the old data of rebuilds, which
+    /// stays until an operator deletes it.
+    pub(crate) fn taken_without(&self, topic_id: &str) -> Result<u64> {
+        self.du(&["--exclude=quarantine", &format!("--exclude={topic_id}-*")])
     }
 
     fn du(&self, flags: &[&str]) -> Result<u64> {
