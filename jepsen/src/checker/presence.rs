@@ -23,7 +23,7 @@ impl Family for Presence {
                     (Status::Ok, Acks::Leader) => provisional(log, append, &run.course, out),
                     (Status::Ok, Acks::None) => unconfirmed(log, append, out),
                     (Status::Ok, Acks::Quorum) if log.base_of(append).is_none() => {
-                        lost_without_offset(log, append, out);
+                        lost_without_offset(Anomaly::Unseen, log, append, out);
                     }
                     _ => lost(log, append, highest, out),
                 }
@@ -74,16 +74,16 @@ fn lost(log: &Log, append: &Append, highest: Option<u64>, out: &mut Findings) {
     }
 }
 
-/// Reports an append that a quorum acknowledged without an offset, and that no read returned. If
-/// the log start has advanced, its records may have been deleted instead.
-fn lost_without_offset(log: &Log, append: &Append, out: &mut Findings) {
+/// Reports the values of an append without an offset that no read returned. If the log start has
+/// advanced, they may have been deleted instead.
+fn lost_without_offset(anomaly: Anomaly, log: &Log, append: &Append, out: &mut Findings) {
     if log.log_start > 0 || !log.is_read_to_the_end() {
         return;
     }
 
-    for (_, sent) in values(log, append) {
+    for (_, sent) in values(log, append).filter(|(_, sent)| !sent.read) {
         let lines = [append.invoked.line, append.done.evidence()];
-        out.report(Anomaly::Unseen, &log.name, &[], &lines, || {
+        out.report(anomaly, &log.name, &[], &lines, || {
             format!("value {} was acknowledged without an offset and no read returned it", sent.id)
         });
     }
@@ -92,7 +92,12 @@ fn lost_without_offset(log: &Log, append: &Append, out: &mut Findings) {
 /// Checks an append that only the leader acknowledged. Its records must survive as long as the
 /// leader does not change.
 fn provisional(log: &Log, append: &Append, course: &RunTimeline, out: &mut Findings) {
-    let Some(base) = append.offset else { return };
+    let Some(base) = append.offset else {
+        if !course.leader_disturbed_after(&log.name, append.invoked) {
+            lost_without_offset(Anomaly::LeaderAckLost, log, append, out);
+        }
+        return;
+    };
     for (place, sent) in values(log, append) {
         let offset = base.saturating_add(place);
         let is_in_place = sent.read && sent.seen_at == Some(offset);
