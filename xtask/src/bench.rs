@@ -4,12 +4,12 @@
 use anyhow::Result;
 
 use crate::python::{BENCHMARK, COUNTS};
-use crate::{packages, run};
+use crate::{packages, release, run};
 
 pub(crate) fn bench(args: &[&str]) -> Result<()> {
-    let release = run::target_dir().join("release/quipu");
+    let binary = run::in_target_dir("release/quipu");
     if args.iter().any(|word| matches!(*word, "--help" | "-h")) {
-        return BENCHMARK.run_against(&release, args);
+        return BENCHMARK.run_against(&binary, args);
     }
 
     packages::install_optional(packages::KAFKA_CLIENTS);
@@ -17,8 +17,8 @@ pub(crate) fn bench(args: &[&str]) -> Result<()> {
         return BENCHMARK.run_against(&std::path::absolute(quipu)?, args);
     }
 
-    build_release()?;
-    BENCHMARK.run_against(&release, args)
+    release::build()?;
+    BENCHMARK.run_against(&binary, args)
 }
 
 /// Ignores `QUIPU_BIN`, because the recorded counts are those of a release build.
@@ -33,10 +33,5 @@ pub(crate) fn counts(args: &[&str]) -> Result<()> {
 /// Installs and builds what [`counts`] needs.
 pub(crate) fn prepare_counts() -> Result<()> {
     packages::install_optional(packages::COUNTS);
-    build_release()
-}
-
-pub(crate) fn build_release() -> Result<()> {
-    packages::install_for_release()?;
-    run::cargo(&["build", "--release", "--package", "quipu", "--bin", "quipu"])
+    release::build()
 }

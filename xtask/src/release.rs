@@ -51,6 +51,12 @@ struct Release {
     is_test: bool,
 }
 
+/// Builds the released binary. The soak run and the measurements use the same one.
+pub(crate) fn build() -> Result<()> {
+    packages::install_for_release()?;
+    run::cargo(&["build", "--release", "--locked", "--package=quipu", "--bin=quipu", FEATURES])
+}
+
 /// Builds all release artifacts.
 pub(crate) fn release(words: &[&str]) -> Result<()> {
     if words.contains(&"--help") || words.contains(&"-h") {
@@ -63,9 +69,7 @@ pub(crate) fn release(words: &[&str]) -> Result<()> {
     release.check_out()?;
     release.check_proof()?;
     if release.binary.as_os_str().is_empty() {
-        packages::install_for_release()?;
-        let quipu = ["--package=quipu", "--bin=quipu", FEATURES];
-        run::cargo(&[&["build", "--release", "--locked"], &quipu[..]].concat())?;
+        build()?;
         release.binary = run::target_dir().join("release/quipu");
     }
     release.check_binary()?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{bench, inputs, not_run, packages, run};
+use crate::{inputs, not_run, packages, release, run};
 
 /// Builds, and runs `quipu-chaos --soak` with these further arguments.
 pub(crate) fn soak(args: &[&str]) -> Result<()> {
@@ -26,7 +26,7 @@ pub(crate) fn soak(args: &[&str]) -> Result<()> {
 /// Installs and builds what [`soak`] needs.
 pub(crate) fn prepare() -> Result<()> {
     packages::install_for_chaos()?;
-    bench::build_release()?;
+    release::build()?;
     // The suite is optimised too, because it serves the nodes' disks and checks an hour of history.
     // It has a command of its own, so that its features do not reach the server.
     run::cargo(&["build", "--release", "--package", "quipu-jepsen", "--bins"])
