@@ -148,8 +148,13 @@ def add_webhook_and_relay(kube: Release, receiver: str, database: str) -> None:
     sink = {"name": "mail", "topics": ["notify.v1"], "webhook": {"url": receiver, "secret": "${KEY}"}}
     key = {"name": "KEY", "valueFrom": {"secretKeyRef": {"name": "outside", "key": "key"}}}
     before = uids(kube)
-    kube.upgrade(RELAY, {"sinks": {"mail": {"file": {"sinks": [sink]}, "env": [key]}}}, "--wait")
+    mail = {"sinks": {"mail": {"file": {"sinks": [sink]}, "env": [key]}}}
+    kube.upgrade(RELAY, mail, with_users("staying", "leaving"), "--wait")
     ensure(before.items() < uids(kube).items(), "an unchanged component was restarted")
+
+
+def with_users(*names: str) -> dict:
+    return {"topology": {"users": [{"name": it, "roles": ["viewer"]} for it in names]}}
 
 
 def ensure_limits(kube: Release) -> None:
@@ -213,7 +218,11 @@ def scenario_components(kube: Release) -> None:
             until(f"each command once in {topic}", lambda: stored(kube, topic) == expected)
 
         kube.settled(3)
-        kube.change("upgrade", CHART, *map(kube.flag, (*VALUES, EXAMPLE, RELAY, "--wait")))
+        kube.quipu("user", "set", "by-hand", "--role=viewer")
+        ensure_in("leaving", kube.quipu("user", "list"))
+        kube.change("upgrade", CHART, *map(kube.flag, (*VALUES, EXAMPLE, RELAY, with_users("staying"), "--wait")))
+        users = kube.quipu("user", "list")
+        ensure("leaving" not in users and "staying" in users and "by-hand" in users, f"only the removed user must be gone:\n{users}")
         until("the removed sink to stop", lambda: "sinks-mail" not in components(kube))
         ensure("chart.sinks.mail" not in kube.quipu("user", "list") + kube.quipu("role", "list"), "the removed sink has a login")
         for topic in TOPICS:
