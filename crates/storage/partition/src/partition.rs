@@ -205,10 +205,7 @@ impl Partition {
                     "a duplicate repeats a batch that is stored"
                 );
                 metrics::count_duplicate();
-                let mut appended = self.append_result(original.base_offset, original.max_timestamp);
-                if quipu_failpoint::is_planted("plant.dedupe.new-offset") {
-                    appended.base_offset = self.progress.high_watermark();
-                }
+                let appended = self.append_result(original.base_offset, original.max_timestamp);
                 return Ok(Ok(Appended { is_duplicate: true, ..appended }));
             }
             Ok(SequenceCheck::Append) => {}

@@ -51,7 +51,8 @@ impl SentBatch {
             .get(shard)
             .and_then(|shard| shard.partition(partition))
             .ok_or(UNKNOWN_OUTCOME)?;
-        if offset >= log.progress().high_watermark() {
+        let high_watermark = log.progress().high_watermark();
+        if offset >= high_watermark {
             return Err(UNKNOWN_OUTCOME);
         }
 
@@ -74,6 +75,11 @@ impl SentBatch {
         let comparison = run_blocking(move || check_is_retry(&batch, stored, offset)).await;
         drop(permit);
         comparison.unwrap_or(Err(UNKNOWN_OUTCOME))?;
+
+        // Planted after the comparison, which would keep a wrong offset from reaching the client.
+        if quipu_failpoint::is_planted("plant.dedupe.new-offset") {
+            return Ok(Appended { base_offset: Some(high_watermark), ..duplicate });
+        }
         Ok(duplicate)
     }
 }
