@@ -429,19 +429,18 @@ impl Partition {
         self.checkpointed_end = end;
         self.checkpointed_stable = self.transactions.last_stable(self.progress);
 
-        let mut producers = Arc::clone(&self.producers);
-        if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
-            producers = Arc::default();
-        }
         let released_end = self.checkpointed_released_end;
-        PartitionCheckpoint { end, producers, released_end, ..self.handover() }
+        PartitionCheckpoint { end, released_end, ..self.handover() }
     }
 
     /// The state from which another shard continues the partition. It excludes everything that is
     /// local to this replica.
     #[must_use]
     pub fn handover(&self) -> PartitionCheckpoint {
-        let producers = Arc::clone(&self.producers);
+        let mut producers = Arc::clone(&self.producers);
+        if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
+            producers = Arc::default();
+        }
         let queues = Arc::clone(&self.queues.borrow());
         let slots = self.slots.clone();
         let transactions = Arc::clone(&self.transactions);
