@@ -13,10 +13,11 @@ pub struct JobLost;
 /// runtime the job runs inline. The simulator uses that runtime, and a second thread would make the
 /// order of events nondeterministic.
 ///
-/// Dropping the future does not stop a job that has begun.
+/// Dropping the future does not stop a job that has begun. If the runtime shuts down before the job
+/// begins, the future stays pending, and the runtime drops its task.
 ///
 /// # Errors
-/// [`JobLost`].
+/// [`JobLost`] if the job panicked.
 pub async fn run_blocking<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JobLost> {
@@ -24,7 +25,10 @@ pub async fn run_blocking<T: Send + 'static>(
         tokio::task::yield_now().await;
         return Ok(job());
     }
-    tokio::task::spawn_blocking(job).await.map_err(|_| JobLost)
+    match tokio::task::spawn_blocking(job).await {
+        Err(error) if error.is_cancelled() => std::future::pending().await,
+        result => result.map_err(|_| JobLost),
+    }
 }
 
 /// Runs `job` on the current thread, for callers that cannot await. The thread's other tasks move
@@ -99,6 +103,8 @@ impl<T> BackgroundJob<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
     use std::thread;
 
     use super::*;
@@ -116,6 +122,17 @@ mod tests {
         assert!(there.is_ok_and(|there| there != here));
         let panicked = run_blocking(|| panic!("on purpose")).await;
         assert_eq!(panicked, Err(JobLost));
+    }
+
+    #[test]
+    fn a_shutdown_is_not_reported_as_a_panic() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().build().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+
+        let _entered = handle.enter();
+        let job = pin!(run_blocking(|| ()));
+        assert!(job.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
