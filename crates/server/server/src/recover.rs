@@ -114,7 +114,7 @@ impl Survivors {
             image.nodes.keys().copied().filter(|it| !is_survivor(&disks, *it)).collect();
         let report = Report {
             cluster,
-            answering: reachable_nodes(&image, &lost_nodes),
+            answering: reachable_nodes(&image, &lost_nodes)?,
             is_resumed: target.is_some(),
             survivors: disks.iter().map(Disk::survivor).collect(),
             lost_nodes,
@@ -299,11 +299,13 @@ fn first_new_entry(disks: &[Disk], last_entry: Option<EntryId>) -> anyhow::Resul
 }
 
 /// Returns the nodes whose addresses accept connections.
-fn reachable_nodes(image: &Image, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
+fn reachable_nodes(image: &Image, nodes: &[NodeId]) -> anyhow::Result<Vec<(NodeId, String)>> {
     std::thread::scope(|scope| {
         let mut probes = Vec::new();
         for &node in nodes {
-            probes.push((node, scope.spawn(move || reachable_address(image, node))));
+            let probe = move || reachable_address(image, node);
+            let thread = std::thread::Builder::new().spawn_scoped(scope, probe);
+            probes.push((node, thread.context("start a thread to probe the lost nodes")?));
         }
 
         let mut reachable = Vec::new();
@@ -312,7 +314,7 @@ fn reachable_nodes(image: &Image, nodes: &[NodeId]) -> Vec<(NodeId, String)> {
                 reachable.push((node, address));
             }
         }
-        reachable
+        Ok(reachable)
     })
 }
 

@@ -255,27 +255,24 @@ impl Removal {
 
 /// Runs `work` on every item, on several threads. This speeds up flushes, because a flush mostly
 /// waits for the disk and the file system combines concurrent flushes.
+///
+/// The calling thread works too, so the work is done even if the system refuses to start a thread.
 fn in_parallel<T: Send, U: Send>(
-    mut items: Vec<T>,
+    items: Vec<T>,
     work: impl Fn(T) -> Result<U, CheckpointError> + Sync,
 ) -> Result<Vec<U>, CheckpointError> {
-    let run_share = |share: Vec<T>| share.into_iter().map(&work).collect::<Result<Vec<U>, _>>();
-    if items.len() <= FLUSH_SHARE_MIN {
-        return run_share(items);
-    }
+    let threads = items.len().div_ceil(FLUSH_SHARE_MIN).min(FLUSH_THREADS);
+    let items = Mutex::new(items.into_iter());
+    let next_item = || items.lock().next();
+    let run_share = || std::iter::from_fn(next_item).map(&work).collect::<Result<Vec<U>, _>>();
 
-    let items_per_thread = items.len().div_ceil(FLUSH_THREADS).max(FLUSH_SHARE_MIN);
-    let run_share = &run_share;
     std::thread::scope(|scope| {
-        let mut threads = Vec::new();
-        while !items.is_empty() {
-            let share = items.split_off(items.len().saturating_sub(items_per_thread));
-            threads.push(scope.spawn(move || run_share(share)));
-        }
+        let start_helper = |_| std::thread::Builder::new().spawn_scoped(scope, run_share).ok();
+        let helpers: Vec<_> = (1..threads).map_while(start_helper).collect();
 
-        let mut results = Vec::new();
-        for thread in threads {
-            results.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+        let mut results = run_share()?;
+        for helper in helpers {
+            results.extend(helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
         }
         Ok(results)
     })
