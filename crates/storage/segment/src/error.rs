@@ -59,6 +59,8 @@ pub enum Defect {
     Records(RecordError),
     #[error("the marker has no valid page of aborted transactions")]
     AbortedPage,
+    #[error("the disk cannot read it (input/output error)")]
+    Unreadable,
 }
 
 impl Corruption {

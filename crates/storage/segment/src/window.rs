@@ -69,12 +69,7 @@ impl<'a> Window<'a> {
             Err(error) if is_unreadable(&error) => {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
                 // damage.
-                let defect = Defect::Mismatch {
-                    field: "readable bytes",
-                    expected: to_u64(length),
-                    found: 0,
-                };
-                return Err(Corruption::at_byte(self.path, position, defect).into());
+                return Err(Corruption::at_byte(self.path, position, Defect::Unreadable).into());
             }
             Err(error) => return Err(FileFailure::new("read", self.path, error).into()),
         };

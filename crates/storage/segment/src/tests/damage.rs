@@ -165,7 +165,7 @@ fn an_unreadable_sector_is_damage_and_blocks_nothing_else() {
     let refused = log.reader().read(Offset::new(2), model.next(), 1 << 20).unwrap_err();
     let ReadError::Corruption(damage) = refused else { panic!("{refused}") };
     assert_eq!(damage.file, log_path(0));
-    assert!(matches!(damage.defect, Defect::Mismatch { field: "readable bytes", .. }), "{damage}");
+    assert_eq!(damage.defect, Defect::Unreadable);
     assert_eq!(log.reader().read(Offset::new(3), Offset::new(4), 1 << 20).unwrap().len(), 1);
 }
 
