@@ -197,6 +197,24 @@ fn a_file_without_a_name_can_still_be_used() {
     assert!(!path.exists());
 }
 
+/// ext4 gives a new entry the lowest free inode number near its directory.
+#[test]
+fn a_new_file_is_not_taken_for_a_removed_directory_that_is_still_open() {
+    let Some(Scratch { _home, dir, layer: _layer }) = scratch() else { return };
+    let folders: Vec<_> = (0..20).map(|number| dir.join(format!("folder-{number}"))).collect();
+    let mut open = Vec::new();
+    for folder in &folders {
+        create_dir(folder).unwrap();
+        open.push(File::open(folder).unwrap());
+    }
+    folders.iter().try_for_each(std::fs::remove_dir).unwrap();
+    sync_dir(&dir);
+
+    for number in 0..open.len() {
+        write(dir.join(format!("file-{number}")), b"bytes").unwrap();
+    }
+}
+
 #[test]
 fn the_file_that_fills_the_disk_is_neither_listed_nor_found() {
     let Some(Scratch { _home, dir, layer }) = scratch() else { return };

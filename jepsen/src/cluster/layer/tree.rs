@@ -28,11 +28,15 @@ pub(super) enum Node {
 #[derive(Debug)]
 pub(super) struct Tree {
     nodes: HashMap<u64, (Node, u64)>,
+    /// The directories among the nodes, except for the root. While a removed directory is open, the
+    /// backing file system cannot give its number to a new entry.
+    open_dirs: HashMap<u64, File>,
 }
 
 impl Tree {
     pub(super) fn new(below: &Path) -> Self {
-        Self { nodes: HashMap::from([(ROOT, (Node::Dir(below.to_owned()), 1))]) }
+        let nodes = HashMap::from([(ROOT, (Node::Dir(below.to_owned()), 1))]);
+        Self { nodes, open_dirs: HashMap::new() }
     }
 
     pub(super) fn get(&self, number: u64) -> io::Result<Node> {
@@ -69,6 +73,7 @@ impl Tree {
             return Ok(found);
         }
         let node = if found.is_dir() {
+            self.open_dirs.insert(found.ino(), File::open(path)?);
             Node::Dir(path.to_owned())
         } else {
             let file = File::options().read(true).write(true).open(path)?;
@@ -85,6 +90,7 @@ impl Tree {
         *lookups = lookups.saturating_sub(times);
         if *lookups == 0 && number != ROOT {
             self.nodes.remove(&number);
+            self.open_dirs.remove(&number);
         }
     }
 
