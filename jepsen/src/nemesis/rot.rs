@@ -11,8 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quipu_client::{ErrorCode, NodeId};
+use quipu_client::{Admin, ErrorCode, NodeId, TopicDescription};
 use quipu_testkit::until;
+use quipu_types::TopicName;
 
 use super::kill::{kill_at_once, start_again};
 use super::{Fault, Hit, World};
@@ -160,7 +161,7 @@ impl Fault for Rot {
 async fn probe(node: u64, world: &World<'_>) -> Result<Vec<String>> {
     let client = world.cluster.operator().connect().await?;
     let (admin, id, mut reported) = (client.admin(), NodeId::new(node), Vec::new());
-    for topic in admin.list_topics().await? {
+    for topic in all_topics(&admin).await? {
         for partition in topic.partitions.iter().filter(|it| it.replicas.contains(&node)) {
             let answer = until("a partition to be read", READ_WAIT, || async {
                 match admin.partition_checksum(id, &topic.name, partition.index).await {
@@ -174,6 +175,16 @@ async fn probe(node: u64, world: &World<'_>) -> Result<Vec<String>> {
         }
     }
     Ok(reported)
+}
+
+/// The listed topics and the audit topic, which only a secure cluster has.
+async fn all_topics(admin: &Admin) -> Result<Vec<TopicDescription>> {
+    let mut topics = admin.list_topics().await?;
+    match admin.describe_topic(TopicName::AUDIT).await {
+        Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => {}
+        audit => topics.push(audit?),
+    }
+    Ok(topics)
 }
 
 fn is_below(path: &Path, folder: &str) -> bool {
