@@ -356,7 +356,10 @@ impl Cluster {
                 // Ignore problems that the suite causes deliberately.
                 let is_known = |problem: &&Problem| match problem {
                     Problem::ClockDiffers { .. } | Problem::ClientNotReading { .. } => true,
-                    Problem::ArchiveStalled { .. } => is_bucket_failing,
+                    Problem::ArchiveStalled { .. }
+                    | Problem::QueueReadFailed { .. }
+                    | Problem::StreamsUnavailable { .. }
+                    | Problem::DelaysUnavailable { .. } => is_bucket_failing,
                     _ => false,
                 };
                 let problem = seen.problems.iter().find(|problem| !is_known(problem));
