@@ -40,7 +40,9 @@ const SPARE: u64 = 64;
 /// Connections from an address that no real client uses. Healing restarts all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Flood {
-    hit: Option<(u64, u64)>,
+    hit: Option<u64>,
+    /// The node's open sockets before the flood. `None` if the flood has not begun.
+    sockets_before: Option<u64>,
     silent: Vec<TcpStream>,
     noise: JoinSet<()>,
 }
@@ -53,12 +55,13 @@ impl Fault for Flood {
             let own = getrlimit(Resource::Nofile);
             setrlimit(Resource::Nofile, Rlimit { current: own.maximum, ..own })?;
             kill_at_once(&[node], world).await?;
+            self.hit = Some(node);
             world.cluster.node(node)?.files_max = Some(FILES_MAX);
             start_again(&[node], world)?;
             world.cluster.wait_ready().await?;
             let from = world.cluster.hostile_address();
             let process = world.cluster.node(node)?;
-            self.hit = Some((node, process.open_sockets()?));
+            self.sockets_before = Some(process.open_sockets()?);
             let ports = process.ports();
             let ports = [ports.client, ports.peer, ports.metrics];
             for port in ports {
@@ -82,9 +85,10 @@ impl Fault for Flood {
         async move {
             self.noise.shutdown().await;
             self.silent.clear();
-            let Some((node, before)) = self.hit else { return Ok(()) };
+            let Some(node) = self.hit else { return Ok(()) };
             let process = world.cluster.node(node)?;
             process.files_max = None;
+            let Some(before) = self.sockets_before else { return restart_all(world).await };
             if !process.has_died() && process.runs() {
                 let tidy = until(
                     "the sockets of the idle connections to be closed",
