@@ -23,12 +23,17 @@ const AT_ONCE_MS: u32 = 1;
 pub(super) async fn read_all(recorder: &Recorder, raw: &mut RawClient) -> Result<()> {
     let session = recorder.session(None);
     for place in WorkloadPartition::all() {
-        let (mut position, known) = bounds(&session, raw, &place).await?;
+        let (mut position, _) = bounds(&session, raw, &place).await?;
         loop {
             let (next, end) = step(&session, raw, &place, position).await?;
             position = next;
-            // The response for an empty partition may not include its bounds.
-            if position >= end.unwrap_or(known) {
+            // A fetch may not report the end of an empty partition, or of one that retention has
+            // just emptied.
+            let end = match end {
+                Some(end) => end,
+                None => bounds(&session, raw, &place).await?.1,
+            };
+            if position >= end {
                 break;
             }
         }
