@@ -196,7 +196,6 @@ impl<'a> Nemesis<'a> {
                 self.note(Kind::KillAll, stage, &all, &leads, cluster);
             }
         }
-        self.lately.retain(|(ended, _)| ended.elapsed() < AFTERMATH);
         if step.kind.may_end_nodes() {
             self.lately.push((Instant::now(), hit));
         }
@@ -238,8 +237,10 @@ impl<'a> Nemesis<'a> {
         let active = self.active.iter().filter(|active| active.step.kind.may_end_nodes());
         let active: BTreeSet<u64> =
             active.flat_map(|active| active.hit.nodes.iter().copied()).collect();
-        let lately = self.lately.iter().filter(|(ended, _)| ended.elapsed() < AFTERMATH);
-        let lately: BTreeSet<u64> = lately.flat_map(|(_, hit)| hit.nodes.iter().copied()).collect();
+        // A fault excuses exits until they have been looked for, which a slow injection may delay.
+        let lately = self.lately.iter().flat_map(|(_, hit)| hit.nodes.iter().copied());
+        let lately: BTreeSet<u64> = lately.collect();
+        self.lately.retain(|(ended, _)| ended.elapsed() < AFTERMATH);
         for node in cluster.nodes_mut() {
             if !node.has_died() {
                 continue;
