@@ -127,6 +127,10 @@ HARMFUL = [
     added(["double", "null"], None),
     added([{"type": "array", "items": "int"}, "null"], None),
     added("bytes", "€"),
+    added(UUID, ""),
+    added([UUID, enum("E", "A")], "A"),
+    added(TIME, -1),
+    added(CENTS, ""),
 ]
 
 

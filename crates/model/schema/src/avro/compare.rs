@@ -390,7 +390,8 @@ impl<'a> Resolver<'a> {
             Some(_) => (
                 "UNREADABLE_DEFAULT_VALUE",
                 self.findings.by_direction(
-                    "in a union, put the type of the default first; for bytes, use characters up to U+00FF",
+                    "use a valid value of the logical type; in a union, put the type of the default \
+                     first; for bytes, use characters up to U+00FF",
                     "keep the field; it can be removed only after a version that corrects its default",
                 ),
             ),

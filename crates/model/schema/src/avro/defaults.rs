@@ -1,8 +1,10 @@
 //! Checks that the default of each field is a value of the field's type.
 
 use serde_json::Value;
+use uuid::fmt::Hyphenated;
 
-use super::types::{DisplayType, Id, Type};
+use super::logical::print_time;
+use super::types::{DisplayType, Id, Logical, Type};
 use crate::error::{InvalidSchema, quote};
 
 /// Maximum work of checking defaults, in steps of one value each. A default may match any branch of
@@ -62,13 +64,9 @@ impl Defaults {
 
         let mut is_readable = |id: Id, value: &Value| self.is_readable(types, id, value, depth + 1);
         match (&types[id], value) {
-            (Type::Union(branches), _) => match branches.first() {
-                // fastavro converts a default to the type of the union's first branch, even if it
-                // is a value of another branch. So if that type needs a conversion, the default
-                // must fit it.
-                Some(&first) if is_converted(&types[first]) => is_readable(first, value),
-                _ => branches.iter().any(|branch| is_readable(*branch, value)),
-            },
+            (Type::Union(branches), _) => self
+                .branch_of(types, branches, value)
+                .is_some_and(|branch| self.is_readable(types, branch, value, depth + 1)),
             (Type::Array(inner), Value::Array(items)) => {
                 items.iter().all(|it| is_readable(*inner, it))
             }
@@ -79,11 +77,30 @@ impl Defaults {
                 let value = object.get(&field.name).or(field.default.as_ref());
                 value.is_some_and(|value| is_readable(field.id, value))
             }),
+            // A decimal has at least one byte.
+            (Type::Bytes(Some(_)), Value::String(text)) if text.is_empty() => false,
             // Each character stands for one byte.
             (Type::Bytes(_) | Type::Fixed(_), Value::String(text)) => {
                 text.chars().all(|it| u8::try_from(it).is_ok())
             }
+            (Type::String(Some(_)), Value::String(text)) => text.parse::<Hyphenated>().is_ok(),
+            (Type::Int(Some(time)) | Type::Long(Some(time)), _)
+                if matches!(time, Logical::Restricted(_)) =>
+            {
+                value.as_i64().is_some_and(|number| print_time(*time, number).is_some())
+            }
             _ => self.is_of_type(types, id, value),
+        }
+    }
+
+    /// The branch of a union as which readers build a default.
+    fn branch_of(&mut self, types: &[Type], branches: &[Id], value: &Value) -> Option<Id> {
+        match branches.first() {
+            // fastavro converts a default to the type of the first branch, even if it is a value of
+            // another branch.
+            Some(&first) if is_converted(&types[first]) => Some(first),
+            // Java takes the first branch that fits, without regard to logical types.
+            _ => branches.iter().copied().find(|branch| self.is_of_type(types, *branch, value)),
         }
     }
 

@@ -436,6 +436,26 @@ fn a_new_field_needs_a_default_that_readers_can_build() {
 }
 
 #[test]
+fn the_default_of_a_new_field_must_be_a_value_of_its_logical_type() {
+    let added = |field, default| backward(&with_default(field, default), &record("R", json!([])));
+    let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
+    let uuid = logical("string", "uuid");
+    let nil = json!("00000000-0000-0000-0000-000000000000");
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 9});
+    let rows = [
+        (uuid.clone(), nil.clone(), json!("")),
+        (json!([uuid, symbols(&["A"])]), nil, json!("A")),
+        (logical("int", "time-millis"), json!(86_399_999), json!(86_400_000)),
+        (logical("long", "time-micros"), json!(0), json!(-1)),
+        (decimal, json!("\0"), json!("")),
+    ];
+    for (field, valid, invalid) in rows {
+        assert!(added(field.clone(), valid).is_empty(), "{field}");
+        assert_eq!(added(field, invalid), ["UNREADABLE_DEFAULT_VALUE #/fields/f"]);
+    }
+}
+
+#[test]
 fn a_long_text_counts_each_time_that_a_default_includes_it() {
     let inner =
         record("Inner", json!([{"name": "a", "type": "bytes", "default": "x".repeat(1 << 19)}]));
