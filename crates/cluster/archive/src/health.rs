@@ -51,8 +51,12 @@ impl Archiver {
         gauges.set();
     }
 
+    pub(crate) fn stall_period(&self) -> Duration {
+        STALLED_AFTER.min(self.check_interval)
+    }
+
     fn stalled(&self, image: &Image) -> Option<Problem> {
-        let period = STALLED_AFTER.min(self.check_interval);
+        let period = self.stall_period();
         let of_tokens = self.token_checks.lock().stalled_for(period);
         let of_topics = self.topic_sweeps.lock().stalled_for(period);
 

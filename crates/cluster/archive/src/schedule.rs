@@ -221,10 +221,15 @@ impl Archiver {
         self.finish("sweep", Some(partition), &state.sweeps, &result);
     }
 
-    /// Records whether this node could confirm the objects for a release. Lasting failures are a
-    /// health problem.
+    /// Records whether this node could confirm the objects for a release. Only lasting failures are
+    /// reported, because a follower that lags may still name an object that its leader has deleted.
     pub fn report_release(&self, partition: PartitionId, result: &Result<()>) {
-        self.finish("release segments", Some(partition), &self.state(partition).releases, result);
+        let attempts = &self.state(partition).releases;
+        attempts.lock().finish(self.now(), result);
+
+        if attempts.lock().stalled_for(self.stall_period()).is_some() {
+            self.log_failure("release segments", Some(partition), result);
+        }
     }
 
     fn finish(
@@ -235,7 +240,10 @@ impl Archiver {
         result: &Result<()>,
     ) {
         attempts.lock().finish(self.now(), result);
+        self.log_failure(work, partition, result);
+    }
 
+    fn log_failure(&self, work: &str, partition: Option<PartitionId>, result: &Result<()>) {
         if let Err(error) = result
             && !error.is_routine()
             && let Some(suppressed) = self.log.admit(&self.node.clock)
