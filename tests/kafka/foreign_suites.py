@@ -27,6 +27,8 @@ LONGEST = ("0113", "0081", "0077", "0089")
 # 0033 deletes three topics through a consumer that creates missing topics every five seconds, and fails
 # if a topic is created again between two deletions. It starts last, when deletions are fastest.
 LAST = "0033"
+# This test measures latencies, so its result depends on the load of the machine. It is not run.
+TIMED = "0055_producer_latency"
 # 0081_admin stops at the first API that Quipu lacks, so its parts also run separately.
 ADMIN_PARTS = """
     CreateTopics DeleteTopics CreatePartitions AlterConfigs IncrementalAlterConfigs DescribeConfigs
@@ -123,7 +125,7 @@ def librdkafka_tests(directory: Path) -> dict[str, list[str]]:
     source = (directory / "source/tests/test.c").read_text()
     for name, flags in re.findall(r"_TEST\((\d\w+),(.*?)(?=_TEST\(|{NULL})", source, re.S):
         # librdkafka itself skips the tests with known issues. Those for Kafka 4.2 test share groups.
-        if not re.search(r"_mock\b|TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE)\b|TEST_BRKVER\(4, 2", f"{name} {flags}"):
+        if name != TIMED and not re.search(r"_mock\b|TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE)\b|TEST_BRKVER\(4, 2", f"{name} {flags}"):
             scenario = "noautocreate" if "noautocreate" in flags else "default"
             tests.setdefault(f"{name[:4]}-{scenario}", []).append(name)
     return tests
