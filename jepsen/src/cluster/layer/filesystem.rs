@@ -270,7 +270,9 @@ impl Filesystem for PassthroughFs {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
-        let linked = self.shared.state().tree.file(number.0).and_then(|(file, _)| {
+        // The state must be unlocked before `made` locks it.
+        let found = self.shared.state().tree.file(number.0);
+        let linked = found.and_then(|(file, _)| {
             let open = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&*file));
             let (here, flags) = (rustix::fs::CWD, rustix::fs::AtFlags::SYMLINK_FOLLOW);
             let link = |path: &Path| {
