@@ -26,7 +26,13 @@ import org.apache.avro.io.DecoderFactory;
 public class Main {
     public static void main(String[] arguments) throws Exception {
         // Generated classes convert logical types in the same way.
-        GenericData data = new GenericData();
+        GenericData data = new GenericData() {
+            // In Avro 1.12.0, the arrays for primitive types round doubles and refuse logical types.
+            @Override
+            public Object newArray(Object old, int size, Schema schema) {
+                return new ArrayList<>(size);
+            }
+        };
         data.addLogicalTypeConversion(new Conversions.DecimalConversion());
         data.addLogicalTypeConversion(new Conversions.UUIDConversion());
         data.addLogicalTypeConversion(new TimeConversions.DateConversion());
