@@ -179,7 +179,13 @@ impl<'a> Resolver<'a> {
         // record this does harm only if the rival also renames fields.
         let rivals = self.find_rivals(reader, writer);
         if !names_match(reader, writer) || rivals.iter().any(|it| !is_record || it.renames_fields) {
-            self.report_names(reader, writer, path);
+            return self.report_names(reader, writer, path);
+        }
+
+        // Java would rename the writer's type twice if the new name is an alias of another type.
+        let is_renamed = reader.full != writer.full && reader.aliases.contains(&writer.full);
+        if is_renamed && !self.find_rivals(reader, reader).is_empty() {
+            self.report_names(reader, reader, path);
         }
     }
 

@@ -64,9 +64,11 @@ impl Defaults {
 
         let mut is_readable = |id: Id, value: &Value| self.is_readable(types, id, value, depth + 1);
         match (&types[id], value) {
-            (Type::Union(branches), _) => self
-                .branch_of(types, branches, value)
-                .is_some_and(|branch| self.is_readable(types, branch, value, depth + 1)),
+            (Type::Union(branches), _) => {
+                self.steps += branches.len();
+                let branch = branch_of(types, branches, value);
+                branch.is_some_and(|branch| self.is_readable(types, branch, value, depth + 1))
+            }
             (Type::Array(inner), Value::Array(items)) => {
                 items.iter().all(|it| is_readable(*inner, it))
             }
@@ -90,17 +92,6 @@ impl Defaults {
                 value.as_i64().is_some_and(|number| print_time(*time, number).is_some())
             }
             _ => self.is_of_type(types, id, value),
-        }
-    }
-
-    /// The branch of a union as which readers build a default.
-    fn branch_of(&mut self, types: &[Type], branches: &[Id], value: &Value) -> Option<Id> {
-        match branches.first() {
-            // fastavro converts a default to the type of the first branch, even if it is a value of
-            // another branch.
-            Some(&first) if is_converted(&types[first]) => Some(first),
-            // Java takes the first branch that fits, without regard to logical types.
-            _ => branches.iter().copied().find(|branch| self.is_of_type(types, *branch, value)),
         }
     }
 
@@ -150,6 +141,26 @@ pub(super) fn is_readable(types: &[Type], id: Id, value: &Value, steps: &mut usi
     let is_readable = check.is_readable(types, id, value, 0);
     *steps += check.steps;
     is_readable
+}
+
+/// The branch of a union that readers choose for a default. The default may not be of that type.
+fn branch_of(types: &[Type], branches: &[Id], value: &Value) -> Option<Id> {
+    match branches.first() {
+        // fastavro converts a default to the type of the first branch.
+        Some(&first) if is_converted(&types[first]) => Some(first),
+        _ => branches.iter().copied().find(|branch| java_takes(&types[*branch], value)),
+    }
+}
+
+/// Whether Java's search for the branch of a default ends at this one.
+fn java_takes(branch: &Type, value: &Value) -> bool {
+    match branch {
+        Type::Null => value.is_null(),
+        Type::Boolean => value.is_boolean(),
+        Type::Int(_) | Type::Long(_) | Type::Float | Type::Double => value.is_number(),
+        Type::Bytes(_) | Type::String(_) | Type::Fixed(_) => value.is_string(),
+        Type::Enum(_) | Type::Array(_) | Type::Map(_) | Type::Record(_) | Type::Union(_) => true,
+    }
 }
 
 /// Whether a value of the type differs from the JSON of its default.

@@ -410,6 +410,10 @@ fn the_alias_of_a_type_must_not_take_the_values_of_another_type() {
     assert_eq!(backward(&new, &holding(fixed("F", 1))), ["AMBIGUOUS_ALIAS #/fields/f/type/name"]);
     let both = json!([fixed("F", 1), fixed("G", 1)]);
     assert_eq!(backward(&json!([rival]), &both), ["AMBIGUOUS_ALIAS #"]);
+
+    new["fields"][0]["type"]["aliases"] = json!(["E"]);
+    let renamed_twice = backward(&new, &holding(fixed("E", 1)));
+    assert_eq!(renamed_twice, ["AMBIGUOUS_ALIAS #/fields/f/type/name"]);
 }
 
 #[test]
@@ -431,6 +435,9 @@ fn a_new_field_needs_a_default_that_readers_can_build() {
     let unreadable = ["UNREADABLE_DEFAULT_VALUE #/fields/f"];
     assert!(added(json!(["string", "null"]), json!(null)).is_empty());
     assert_eq!(added(json!(["double", "null"]), json!(null)), unreadable);
+    assert_eq!(added(json!([symbols(&["A"]), "null"]), json!(null)), unreadable);
+    assert_eq!(added(json!(["null", array(json!("int")), "int"]), json!(1)), unreadable);
+    assert_eq!(added(json!(["int", "double"]), json!(2.5)), unreadable);
     assert_eq!(added(json!("bytes"), json!("€")), unreadable);
     assert_eq!(added(json!("R"), json!({})), unreadable);
 }
