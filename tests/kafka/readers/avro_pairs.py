@@ -7,11 +7,13 @@ without resolving the schemas in the way that is under test.
 import copy
 import functools
 import io
+import itertools
 import json
 import random
 import subprocess
 import sys
 import uuid
+from collections import Counter
 
 import fastavro
 
@@ -34,6 +36,7 @@ VALUES = {
     "uuid": [str(uuid.UUID(int=7))],
     "decimal": [b"\x04\xd2"],
 }
+LOSSY_PROMOTIONS = {"int": ["float"], "long": ["float", "double"], "bytes": ["string"]}
 # The values that a promotion of the specification neither rounds nor fails to decode.
 PROMOTABLE = {**VALUES, "int": [7], "long": [-7], "bytes": [b"text"]}
 PRIMITIVES = list(VALUES)[:8]
@@ -127,6 +130,9 @@ HARMFUL = [
     added(["double", "null"], None),
     added([{"type": "array", "items": "int"}, "null"], None),
     added("bytes", "€"),
+    added([enum("E", "A"), "null"], None),
+    added(["null", enum("E", "A"), "int"], 1),
+    (record(field("f", ["null", enum("E", "A")])), record(field("f", ["null", "int", enum("F", "A", aliases=["E"])]), aliases=["F"])),
     added(UUID, ""),
     added([UUID, enum("E", "A")], "A"),
     added(TIME, -1),
@@ -339,10 +345,29 @@ def difference(old: dict, new: dict, expected: object, read: object) -> str | No
     return next(walk(expected, read), None)
 
 
+def kinds_in(schema: object) -> list[str]:
+    """The kinds of types in a field's type, without those in its records."""
+    if kind(schema) == "union":
+        return [it for branch in schema for it in kinds_in(branch)]
+    if kind(schema) in ("array", "map"):
+        return kinds_in(schema.get("items", schema.get("values")))
+    return [kind(schema)]
+
+
+def is_promoted(old: dict, new: dict) -> bool:
+    """Whether a field loses a type, and has one to which the specification promotes it with a loss."""
+    old_fields, new_fields = ([it for owner in types(schema, "record") for it in owner["fields"]] for schema in (old, new))
+    for before, after in itertools.product(old_fields, new_fields):
+        if before["name"] in (after["name"], *after.get("aliases", [])):
+            had, has = Counter(kinds_in(before["type"])), Counter(kinds_in(after["type"]))
+            if any(has[to] for lost in had - has for to in LOSSY_PROMOTIONS.get(lost, [])):
+                return True
+    return False
+
+
 def misread(old_text: str, new_text: str) -> str | None:
     old, new = json.loads(old_text), json.loads(new_text)
-    gain = lambda *kinds: len(types(new, *kinds)) - len(types(old, *kinds))
-    values = written(old_text, gain("int", "long") < 0 < gain("float", "double") or gain("bytes") < 0 < gain("string"))
+    values = written(old_text, is_promoted(old, new))
     for name, read in (("fastavro", python), ("Java", java)):
         readings = (read(old, it, values) for it in (None, {**old, "doc": "the same schema"}, new))
         for expected, unchanged, changed in zip(*readings):
