@@ -276,6 +276,15 @@ fn overlapping_alternatives_may_be_reordered_but_not_added_or_repeated() {
 }
 
 #[test]
+fn a_closed_object_does_not_keep_alternatives_apart_for_a_reader_that_ignores_properties() {
+    let old = json!({"type": "object", "properties": {"a": {}, "b": {}}, "required": ["a"]});
+    let closed = json!({"properties": {"b": {}}, "required": ["b"], "additionalProperties": false});
+    let new = json!({"oneOf": [closed, old]});
+    assert_eq!(findings(&old, &new, Backward, Strict), [""; 0]);
+    assert_eq!(findings(&old, &new, Backward, Lenient), ["COMBINED_TYPE_OVERLAPS #/oneOf"]);
+}
+
+#[test]
 fn an_object_that_unevaluated_properties_closes_may_gain_optional_properties() {
     let (a, both) = (json!({"a": {}}), json!({"a": {}, "b": {"type": "integer"}}));
     let own = |it: &Value| json!({"properties": it, "unevaluatedProperties": false});

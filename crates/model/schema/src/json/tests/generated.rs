@@ -7,7 +7,7 @@ use quipu_runtime::seeds;
 use serde_json::{Map, Value, json};
 
 use super::parse;
-use crate::{Direction, Policy, compare};
+use crate::{Direction, Finding, Policy, compare};
 
 const NAMES: [&str; 3] = ["a", "ab", "c"];
 const TYPES: [&str; 7] = ["null", "boolean", "integer", "number", "string", "array", "object"];
@@ -188,6 +188,14 @@ fn with_defaults(schema: &Value, value: &Value) -> Value {
     value
 }
 
+/// Whether a finding can stem from alternatives of a `oneOf` that overlap, which is the only reason
+/// for the lenient policy to reject what the strict one allows. Inside another union, the overlap is
+/// reported as a missing alternative of that union.
+fn is_about_one_of(finding: &Finding, reader: &Value) -> bool {
+    let kinds = ["COMBINED_TYPE_OVERLAPS", "SUM_TYPE_NARROWED"];
+    kinds.contains(&finding.kind) && reader.to_string().contains("oneOf")
+}
+
 /// Returns the number of compatible pairs of different schemas for which a value was checked.
 fn check_family(seed: u64) -> usize {
     let mut random = Random(seed);
@@ -224,7 +232,9 @@ fn check_family(seed: u64) -> usize {
                     let read = with_defaults(&family[new], value);
                     assert!(judges[new].is_valid(&read), "{}: {value}", pair());
                 }
-                assert_eq!(findings(Policy::Lenient), [], "{}", pair());
+                for finding in findings(Policy::Lenient) {
+                    assert!(is_about_one_of(&finding, &family[new]), "{}: {finding:?}", pair());
+                }
                 checked += usize::from(family[old] != family[new] && !written.is_empty());
             }
         }
