@@ -242,12 +242,16 @@ def create_topics(cluster: Cluster) -> None:
         cluster.create_topic(topic, partitions=1)
     cluster.quipu("policy", "set", "flow.*", "--config=partitions=1")
 
-    with closing(native_batch(cluster, "read")) as batches:
-        next(batches)
     with http_connection(cluster) as call:
         call(QUEUE, {"lock": "1m"}, "PUT")
         call(FLOW, {"flow": "single", "steps": [{"id": "only", "action": "work"}]}, "PUT")
     assert_equal(len(cluster.leaders("flow.single.events")), 1)
+
+
+def store_fetched_batch(cluster: Cluster) -> None:
+    """The nodes keep it in memory until their next checkpoint. After that, each fetch would read the file."""
+    with closing(native_batch(cluster, "read")) as batches:
+        next(batches)
 
 
 class Load(NamedTuple):

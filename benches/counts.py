@@ -31,13 +31,15 @@ import install
 import node
 from clients import DEBIAN_PYTHON
 from cluster import NODES, Cluster
-from count_loads import LOADS, Load, create_topics
+from count_loads import LOADS, Load, create_topics, store_fetched_batch
 from node import ROOT
 from suite_outcome import Outcome
 
 TOLERANCE = 0.05
 # The nodes have timers of this period in seconds, so each measurement lasts a multiple of it.
 TIMER_PERIOD = 5
+# A shard's first checkpoint begins at most 5 s after its start, whatever the interval of the later ones.
+FIRST_CHECKPOINT_SECONDS = 8
 IDLE = "idle-minute"
 # Half of the idle minute is measured.
 IDLE_SECONDS = 30
@@ -222,13 +224,15 @@ def instrumented_cluster(settings: list[str], profiles: Path | None) -> Iterator
         try:
             cluster.wait_for_preferred_leaders()
             create_topics(cluster)
+            time.sleep(FIRST_CHECKPOINT_SECONDS)
+            store_fetched_batch(cluster)
             # The nodes then have the same topics, producers and queues during every measurement.
             for load in LOADS.values():
                 with closing(load.client(cluster)) as requests:
                     send(requests, load, 1)
             terms = cluster.terms()
             cluster.callgrind("instrumentation", "on")
-            # A shard takes its first checkpoint within this time.
+            # Callgrind translates the code of the timers in this time.
             time.sleep(TIMER_PERIOD)
 
             yield cluster
