@@ -39,6 +39,7 @@ TOLERANCE = 0.05
 # The nodes have timers of this period in seconds, so each measurement lasts a multiple of it.
 TIMER_PERIOD = 5
 # A shard's first checkpoint begins at most 5 s after its start, whatever the interval of the later ones.
+# The other 3 s are for it to finish.
 FIRST_CHECKPOINT_SECONDS = 8
 IDLE = "idle-minute"
 # Half of the idle minute is measured.
