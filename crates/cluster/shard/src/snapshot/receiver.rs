@@ -112,7 +112,7 @@ impl Receiver {
         let rows = self.manifest.rows.iter().zip(&self.bounds);
         let missing = rows
             .map(|(row, bounds)| row.high_watermark.get().saturating_sub(bounds.next.get()))
-            .sum();
+            .fold(0, u64::saturating_add);
         self.reporter.report(bytes, missing);
         missing
     }
