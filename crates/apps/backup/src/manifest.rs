@@ -84,6 +84,9 @@ pub struct Topic {
     pub retention_ms: Option<u64>,
     /// The `tombstone-retention` of a topic that is or ever was compacted.
     pub tombstone_ms: Option<u64>,
+    /// Whether the topic is or ever was archived.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_archived: bool,
     /// Whether only the settings were saved. All partitions are then empty, at their end offsets.
     pub is_excluded: bool,
     /// The topic's partitions, ordered by partition index.

@@ -171,6 +171,7 @@ impl ClusterView {
                 queues: topic.queues,
                 retention_ms: topic.retention_ms,
                 tombstone_ms: topic.was_compacted.then_some(topic.tombstone_ms),
+                was_archived: topic.was_archived,
                 is_excluded: false,
                 partitions: partitions.remove(&id).unwrap_or_default(),
             });

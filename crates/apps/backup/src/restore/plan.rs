@@ -511,8 +511,10 @@ fn former_archive_warning(manifest: &Manifest, scope: &Scope) -> Option<String> 
     if *scope != Scope::Cluster {
         return None;
     }
-    let is_archived = |topic: &&Topic| topic.config.get("archive").is_some_and(|it| it == "on");
-    let largest = manifest.topics.iter().filter(is_archived).max_by_key(|topic| topic.bytes())?;
+    let archived = manifest.topics.iter().filter(|topic| topic.was_archived);
+    // The objects of a topic that is no longer archived may all have expired.
+    let is_on = |topic: &Topic| topic.config.get("archive").is_some_and(|it| it == "on");
+    let largest = archived.max_by_key(|topic| (is_on(topic), topic.bytes()))?;
     Some(format!(
         "the former cluster's folder in the archive keeps its events, unencrypted, and this \
          cluster's retention and erasures do not reach it; once the restore has finished and the \

@@ -65,6 +65,7 @@ fn add_to_page(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) 
             shards: topic.partitions.iter().map(|shard| shard.get()).collect(),
             replication: topic.replication.into(),
             was_compacted: topic.was_compacted,
+            was_archived: topic.was_archived,
             tombstone_ms: config.tombstone_ms,
             retention_ms: if config.cleanup.is_deleted() { config.retention_ms } else { None },
             config: config
