@@ -6,9 +6,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use quipu_client::schemas::{NewSchema, SchemaFormat, SchemaSource};
+use quipu_client::stream::Expected;
 use quipu_client::{Client, NewRecord, NewTopic, Record, Start, TimestampMs, partition_for_key};
 use quipu_testkit::{Cluster, until};
 use quipu_types::ErrorCode;
+use quipu_types::dead_letters::REDRIVE_COUNT;
 
 use crate::cli::operator::{Ended, Operator};
 
@@ -114,6 +116,28 @@ async fn records_return_byte_for_byte_from_a_cluster_and_from_a_backup() -> Resu
         let live = lines(range).await?;
         assert_eq!(live[0], format!(r#"{{"end":{{"records":{count}}}}}"#), "{range}");
         assert_eq!(lines(&format!("{range} --backup ~/backups")).await?, live, "{range}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redriven_copies_are_exported_from_a_plain_topic_but_not_from_a_store() -> Result<()> {
+    let bench = Bench::start().await?;
+    let client = &bench.client;
+    client.admin().create_topic(NewTopic::store("cases")).await?;
+    let event = NewRecord::new("cases", "original").header("ce_id", "1");
+    client.streams().append("cases", "a", Expected::NoStream, vec![event]).await?;
+    for topic in ["fees", "cases"] {
+        let copy = NewRecord::new(topic, "again").key("a").header(REDRIVE_COUNT, "1");
+        client.enqueue(copy).await?.await?;
+    }
+    bench.run("backup create ~/backups").await?.good()?;
+
+    for source in ["", "--backup ~/backups"] {
+        let plain = bench.run(&format!("export fees {source}")).await?.good()?.stdout;
+        ensure!(plain.contains("again"), "{source}: {plain}");
+        let store = bench.run(&format!("export cases {source}")).await?.good()?.stdout;
+        ensure!(store.contains("original") && !store.contains("again"), "{source}: {store}");
     }
     Ok(())
 }

@@ -72,18 +72,19 @@ pub(super) async fn export(
             for (offset, record::Record { timestamp, key, value, headers }) in records {
                 let topic = name.clone();
                 let offset = offset.get();
-                let is_exported = window.advance(offset, timestamp);
-                if is_exported {
-                    let record = Record {
-                        topic,
-                        partition,
-                        offset,
-                        timestamp,
-                        key,
-                        value,
-                        headers,
-                        is_in_store,
-                    };
+                let record = Record {
+                    topic,
+                    partition,
+                    offset,
+                    timestamp,
+                    key,
+                    value,
+                    headers,
+                    is_in_store,
+                };
+                let is_in_window = window.advance(offset, timestamp);
+                let is_copy_in_store = is_in_store && record.is_copy();
+                if is_in_window && !is_copy_in_store {
                     writer.write_record(&record, async |key| schema(&manifest, key)).await?;
                 }
             }
