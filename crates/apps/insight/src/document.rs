@@ -113,9 +113,9 @@ impl<'r> Document<'r> {
         }
     }
 
-    /// The JSON form of a record that has no offset in its partition.
+    /// Like [`Self::exact`], for a record that has no offset in its partition.
     pub fn unplaced(record: &'r Record) -> Self {
-        Self { offset: None, ..Self::of(record) }
+        Self { offset: None, ..Self::exact(record) }
     }
 }
 

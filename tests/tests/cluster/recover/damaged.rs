@@ -4,11 +4,12 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::NewTopic;
+use quipu_client::{Client, NewTopic};
 use quipu_testkit::{Cluster, metrics, read_all, replicas, until};
 use serde_json::Value;
 
 use super::{TOPIC, WAIT, counts, data, publish, recover, said, started, started_with};
+use crate::cli::operator::Operator;
 use crate::storage::bad_start::journal::{flip, newest, used_bytes};
 
 /// The first bytes of an entry's frame (`docs/formats/journal.md`).
@@ -82,17 +83,11 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let client = cluster.client().await?;
-    let mut values = Vec::new();
-    for record in read_all(&client, TOPIC).await? {
-        values.push(String::from_utf8(record.value.context("the event has no value")?.to_vec())?);
-    }
+    let values = values_of(&client).await?;
     ensure!(u64::try_from(values.len())? == *kept, "{} events, not {kept}", values.len());
-    let saved = std::fs::read_to_string(saved)?;
-    ensure!(u64::try_from(saved.lines().count())? == *readable, "{saved}");
-    for line in saved.lines() {
-        let event: Value = serde_json::from_str(line)?;
-        values.push(event["value"].as_str().context("the event has no value")?.to_owned());
-    }
+    republish(&cluster, &saved).await?;
+    let values = values_of(&client).await?;
+    ensure!(u64::try_from(values.len())? == kept + readable, "{} events", values.len());
     // The values are in order, without those of the damaged batch.
     let mut numbers = values.iter().map(|value| value.parse::<u64>());
     ensure!(
@@ -112,6 +107,30 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     let left = read_all(&cluster.client().await?, TOPIC).await?.len();
     ensure!((200..=520).contains(&left), "{left} events");
     cluster.end();
+    Ok(())
+}
+
+async fn values_of(client: &Client) -> Result<Vec<String>> {
+    let mut values = Vec::new();
+    for record in read_all(client, TOPIC).await? {
+        values.push(String::from_utf8(record.value.context("the event has no value")?.to_vec())?);
+    }
+    Ok(values)
+}
+
+/// Publishes the saved events with the commands of the guide.
+async fn republish(cluster: &Cluster, saved: &Path) -> Result<()> {
+    let guide = include_str!("../../../../docs/how-to/recover.md");
+    let block = guide.split("```").find(|it| it.contains("$ quipu import"));
+    let script = block.context("the guide has no import")?.trim_start_matches("console");
+    let script = script.replace("$ ", "").replace("/var/tmp/lost.jsonl", &saved.to_string_lossy());
+    let (preparation, import) = script.split_once("quipu ").context("the guide has no command")?;
+
+    let operator = Operator::of(cluster)?;
+    let mut shell = tokio::process::Command::new("sh");
+    let status = shell.args(["-ec", preparation]).current_dir(operator.home()).status().await?;
+    ensure!(status.success(), "{preparation}: {status}");
+    operator.run(&Vec::from_iter(import.split_whitespace())).await?.good()?;
     Ok(())
 }
 
