@@ -24,6 +24,21 @@ SHELLS = {
     "zsh": "usr/share/zsh/vendor-completions/_quipu",
     "fish": "usr/share/fish/vendor_completions.d/quipu.fish",
 }
+#: Commands after which a node could not start, and the reason that an upgrade gives for not restarting it.
+UNUSABLE = [
+    ("echo 'nonsense = 1' >> /etc/quipu/quipu.toml", "cannot read the settings"),
+    ("echo 'nonsense = 1' >> /etc/quipu/quipu.toml && echo AWS_REGION=x > /etc/default/quipu", "cannot read the settings"),
+    ("printf QUIPU_STORAGE__RETENTION_INTERVAL=never > /etc/default/quipu", "cannot read the settings"),
+    ("chown root /etc/quipu/tls/tls.key", "cannot use its TLS files"),
+    ("echo QUIPU_TLS__KEY=/etc/quipu/tls/none.key > /etc/default/quipu", "cannot use its TLS files"),
+]
+#: A valid /etc/default/quipu, which a shell could not read.
+VARIABLES = """\
+# QUIPU_STORAGE__RETENTION_INTERVAL=never
+QUIPU_STORAGE__RETENTION_INTERVAL="20s"
+  QUIPU_CLUSTER__FORM_AFTER = '1s'
+AWS_SECRET_ACCESS_KEY=a (b=
+"""
 
 
 @cache
@@ -275,15 +290,12 @@ def check_life(context: Context) -> None:
         ensure(copy.good("find /var/lib/quipu -ignore_readdir_race -mindepth 1 ! -user quipu | head -1") == "", "foreign files")
         before = copy.good("cat /run/quipu-test/pid")
 
-        # A release that cannot read the settings must not restart the node.
-        copy.good(asked)
-        copy.good("cp /etc/quipu/quipu.toml /tmp/good && echo 'nonsense = 1' >> /etc/quipu/quipu.toml")
-        said = install(copy, new)
-        ensure("not restarted" in said and copy.good("cat /run/quipu-test/pid") == before, f"it is restarted into settings that are none: {said}")
-        copy.good("cp /tmp/good /etc/quipu/quipu.toml && chown root /etc/quipu/tls/tls.key")
-        said = install(copy, new)
-        ensure("cannot use its TLS files" in said and copy.good("cat /run/quipu-test/pid") == before, f"it is restarted with a key that it cannot read: {said}")
-        copy.good("chown quipu /etc/quipu/tls/tls.key")
+        for damage, reason in UNUSABLE:
+            copy.good(f"cp -a /etc/quipu /tmp/good && {damage}")
+            said = install(copy, new)
+            ensure(reason in said and copy.good("cat /run/quipu-test/pid") == before, f"it is restarted after `{damage}`: {said}")
+            copy.good("cp -a /tmp/good/. /etc/quipu && rm -rf /tmp/good /etc/default/quipu")
+        copy.write("/etc/default/quipu", VARIABLES, "600")
         install(copy, old)
         before = copy.good("cat /run/quipu-test/pid")
 
