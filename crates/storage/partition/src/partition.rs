@@ -383,9 +383,9 @@ impl Partition {
             );
             // Publish the transactions while the progress is locked, so that readers get both from
             // the same moment.
-            self.handle.transactions.publish(&self.transactions);
+            self.handle.shared.transactions.publish(&self.transactions);
             if self.archive.version() > 0 {
-                self.handle.archive.publish(&self.archive);
+                self.handle.shared.archive.publish(&self.archive);
             }
 
             let is_changed = *published_progress != progress;
@@ -425,7 +425,7 @@ impl Partition {
 
         self.is_dirty = false;
         self.checkpointed_log_start = self.progress.log_start();
-        self.checkpointed_released_end = self.handle.archive.requested_end();
+        self.checkpointed_released_end = self.handle.shared.archive.requested_end();
         self.checkpointed_end = end;
         self.checkpointed_stable = self.transactions.last_stable(self.progress);
 
@@ -460,6 +460,7 @@ impl Partition {
         );
         self.log.mark_checkpoint_durable(self.checkpointed_end);
         self.handle
+            .shared
             .transactions
             .mark_checkpoint_durable(self.checkpointed_log_start, self.checkpointed_stable);
 
@@ -469,7 +470,7 @@ impl Partition {
             // tries again.
             self.is_dirty = true;
         } else {
-            self.handle.archive.mark_released(self.checkpointed_released_end);
+            self.handle.shared.archive.mark_released(self.checkpointed_released_end);
             local_start = local_start.max(self.checkpointed_released_end);
         }
 
@@ -493,7 +494,7 @@ impl Partition {
     /// Unlike [`Self::is_dirty`], it can become true at any moment.
     #[must_use]
     pub fn has_release_request(&self) -> bool {
-        self.handle.archive.requested_end() > self.checkpointed_released_end
+        self.handle.shared.archive.requested_end() > self.checkpointed_released_end
     }
 
     /// Which partition this is.
@@ -636,8 +637,8 @@ impl Partition {
         // Concurrent readers must find the retained records in the archive before they miss them in
         // the segments.
         if base > log_start {
-            self.handle.archive.publish(&self.archive);
-            self.handle.archive.mark_released(base);
+            self.handle.shared.archive.publish(&self.archive);
+            self.handle.shared.archive.mark_released(base);
         }
 
         self.log.reset(base);

@@ -29,16 +29,22 @@ use tiers::Limit;
 /// Reads a partition. Clones are cheap and never wait for apply; calls block on the disk.
 #[derive(Clone, Debug)]
 pub struct PartitionHandle {
+    pub(crate) shared: Arc<Shared>,
+}
+
+/// What the handles of a partition share. A node has one for each replica, even an unused one.
+#[derive(Debug)]
+pub(crate) struct Shared {
     id: PartitionId,
     published: watch::Receiver<Progress>,
     queues: watch::Receiver<Arc<Queues>>,
-    pub(crate) transactions: Arc<SharedTransactions>,
+    pub(crate) transactions: SharedTransactions,
     pub(crate) archive: Arc<SharedArchive>,
     cold: Arc<ColdLog>,
     log: SegmentReader,
-    gaps: Arc<RwLock<OffsetGaps>>,
-    held: watch::Sender<Option<Held>>,
-    held_by_stream: watch::Sender<Option<HeldByStream>>,
+    gaps: RwLock<OffsetGaps>,
+    held: RwLock<Option<Held>>,
+    held_by_stream: RwLock<Option<HeldByStream>>,
 }
 
 impl PartitionHandle {
@@ -51,64 +57,63 @@ impl PartitionHandle {
         log: SegmentReader,
         gaps: OffsetGaps,
     ) -> Self {
-        let held = watch::Sender::new(None);
-        let held_by_stream = watch::Sender::new(None);
         let archive = Arc::new(archive);
         let cold = ColdLog::new(id, Arc::clone(&archive), published.clone());
-        Self {
+        let shared = Shared {
             id,
             published,
             queues,
-            transactions: Arc::new(transactions),
+            transactions,
             archive,
             cold,
             log,
-            gaps: Arc::new(RwLock::new(gaps)),
-            held,
-            held_by_stream,
-        }
+            gaps: RwLock::new(gaps),
+            held: RwLock::new(None),
+            held_by_stream: RwLock::new(None),
+        };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Which partition this is.
     #[must_use]
     pub fn id(&self) -> PartitionId {
-        self.id
+        self.shared.id
     }
 
     /// The published progress, which bounds what readers can see.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        *self.published.borrow()
+        *self.shared.published.borrow()
     }
 
     /// The offsets that restores have left unused.
     #[must_use]
     pub fn gaps(&self) -> OffsetGaps {
-        self.gaps.read().clone()
+        self.shared.gaps.read().clone()
     }
 
     pub(crate) fn set_gaps(&self, gaps: OffsetGaps) {
-        *self.gaps.write() = gaps;
+        *self.shared.gaps.write() = gaps;
     }
 
     /// The archived objects, as published. While the replica skips to the end of the archive, that
     /// end may exceed the published high watermark.
     #[must_use]
     pub fn archive(&self) -> Arc<Section> {
-        self.archive.section()
+        self.shared.archive.section()
     }
 
     /// The offset below which this replica relies on the archive, or 0. It rises before segments
     /// are deleted, and never exceeds the end of a later [`Self::archive`].
     #[must_use]
     pub fn released_end(&self) -> Offset {
-        self.archive.released_end()
+        self.shared.archive.released_end()
     }
 
     /// Whether the read was of this copy of the partition. A node can have two during a move.
     #[must_use]
     pub fn is_source_of(&self, miss: &Miss) -> bool {
-        Arc::ptr_eq(miss.archive(), &self.archive)
+        Arc::ptr_eq(miss.archive(), &self.shared.archive)
     }
 
     /// The first retained offset that this replica reads from its segments.
@@ -121,22 +126,22 @@ impl PartitionHandle {
     /// The offset below which segments may be released.
     #[must_use]
     pub fn releasable_end(&self) -> Offset {
-        self.archive.releasable_end()
+        self.shared.archive.releasable_end()
     }
 
     /// Whether a [`Self::release`] waits for a checkpoint.
     #[must_use]
     pub fn is_releasing(&self) -> bool {
-        self.archive.requested_end() > self.released_end()
+        self.shared.archive.requested_end() > self.released_end()
     }
 
     /// Requests the deletion of the sealed segments below `to` that are completely archived. It
     /// happens when the next checkpoint is durable, or a later one while a [`Hold`] needs them.
     pub fn release(&self, to: Offset) {
         let to = to.min(self.releasable_end());
-        let extents = self.log.extents();
+        let extents = self.shared.log.extents();
         if let Some(last) = extents.iter().rfind(|extent| extent.is_sealed && extent.next <= to) {
-            self.archive.request_release(last.next);
+            self.shared.archive.request_release(last.next);
         }
     }
 
@@ -144,7 +149,7 @@ impl PartitionHandle {
     /// closed.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Progress> {
-        self.published.clone()
+        self.shared.published.clone()
     }
 
     /// The queues as applied so far, which may be ahead of the published progress. A clone of the
@@ -154,7 +159,7 @@ impl PartitionHandle {
     /// exists.
     #[must_use]
     pub fn queues(&self) -> &watch::Receiver<Arc<Queues>> {
-        &self.queues
+        &self.shared.queues
     }
 
     /// Reads whole stored batches, starting with the one that contains `from` and ending below the
@@ -205,7 +210,7 @@ impl PartitionHandle {
             return Ok(Some(Vec::new()));
         }
 
-        let Some(batches) = self.log.read_in_memory(from, last_stable, bytes_max) else {
+        let Some(batches) = self.shared.log.read_in_memory(from, last_stable, bytes_max) else {
             return Ok(None);
         };
         debug_assert!(is_published(&batches, progress));
@@ -229,6 +234,7 @@ impl PartitionHandle {
         let StableView { progress, last_stable, transactions } = self.stable_view();
         let from = progress.log_start();
         let crc = self
+            .shared
             .log
             .key_checksum(from, last_stable, keys_max, &self.aborted_check(transactions))
             .map_err(|error| self.map_read_error(error, from))?;
@@ -243,9 +249,10 @@ impl PartitionHandle {
     /// As [`Self::read`].
     pub fn compact(&self, rule: CompactionRule) -> Result<CompactionReport, ReadError> {
         let StableView { progress, last_stable, transactions } = self.stable_view();
-        let until = rule.until.min(last_stable).min(self.transactions.durable_last_stable());
+        let until = rule.until.min(last_stable).min(self.shared.transactions.durable_last_stable());
         let rule = CompactionRule { until, ..rule };
-        self.log
+        self.shared
+            .log
             .compact(&rule, &self.aborted_check(transactions))
             .map_err(|error| self.map_read_error(error, progress.log_start()))
     }
@@ -253,7 +260,7 @@ impl PartitionHandle {
     /// Access to the partition's files, for an erasure.
     #[must_use]
     pub fn eraser(&self) -> Eraser {
-        Eraser::new(self.log.clone())
+        Eraser::new(self.shared.log.clone())
     }
 
     /// Reads stored batches for a replica that lost them, starting with the batch that begins at
@@ -276,62 +283,62 @@ impl PartitionHandle {
     /// retention would otherwise delete.
     #[must_use]
     pub fn hold(&self) -> Hold {
-        self.log.hold()
+        self.shared.log.hold()
     }
 
     /// The lowest offset that any [`Hold`] needs.
     #[must_use]
     pub fn held_start(&self) -> Option<Offset> {
-        self.log.held_start()
+        self.shared.log.held_start()
     }
 
     /// Whether a [`Hold`] prevents the deletion of the segments below `end`.
     #[must_use]
     pub fn is_held_below(&self, end: Offset) -> bool {
-        self.log.is_held_below(end)
+        self.shared.log.is_held_below(end)
     }
 
     /// Like [`Self::hold`], for the archived objects from `start` on.
     #[must_use]
     pub fn hold_archive(&self, start: Offset) -> ArchiveHold {
-        self.archive.hold(start)
+        self.shared.archive.hold(start)
     }
 
     /// Whether a [`Hold`] or an [`ArchiveHold`] exists.
     #[must_use]
     pub fn is_copied(&self) -> bool {
-        self.eraser().is_held() || self.archive.held_start().is_some()
+        self.eraser().is_held() || self.shared.archive.held_start().is_some()
     }
 
     /// The first offset that the archive must keep: the log start, unless a hold is lower.
     #[must_use]
     pub fn kept_start(&self) -> Offset {
-        self.cold.kept_start()
+        self.shared.cold.kept_start()
     }
 
     /// One unreadable offset in each segment that was found damaged when the partition was opened.
     #[must_use]
     pub fn damaged_at_open(&self) -> &[Offset] {
-        self.log.damaged_at_open()
+        self.shared.log.damaged_at_open()
     }
 
     /// The local segments, oldest first.
     #[must_use]
     pub fn extents(&self) -> Vec<Extent> {
-        self.log.extents()
+        self.shared.log.extents()
     }
 
     /// The segment that holds an offset.
     #[must_use]
     pub fn extent_of(&self, offset: Offset) -> Option<Extent> {
-        let extents = self.log.extents();
+        let extents = self.shared.log.extents();
         extents.into_iter().find(|extent| extent.base <= offset && offset < extent.next)
     }
 
     /// If the segment that contains `at` is still active, makes the next append seal it. Only a
     /// sealed segment can be repaired.
     pub fn want_seal(&self, at: Offset) {
-        self.log.want_seal(at);
+        self.shared.log.want_seal(at);
     }
 
     /// Starts repairing the damaged segment that contains `at`; see the method of the same name on
@@ -340,7 +347,7 @@ impl PartitionHandle {
     /// # Errors
     /// Fails if the replacement file cannot be created.
     pub fn repair(&self, at: Offset) -> Result<Option<Repair>, RepairError> {
-        self.log.repair(at)
+        self.shared.log.repair(at)
     }
 
     /// Starts replacing the stored data up to offset `at` with another replica's copy; see
@@ -349,7 +356,7 @@ impl PartitionHandle {
     /// # Errors
     /// Fails if a file cannot be read or created.
     pub fn copy_prefix(&self, at: Offset) -> Result<Prefix, RepairError> {
-        self.log.copy_prefix(at)
+        self.shared.log.copy_prefix(at)
     }
 
     /// Hands the files up to `until` over to the given partition, which must be empty and on the
@@ -360,7 +367,7 @@ impl PartitionHandle {
     /// # Errors
     /// [`HandoverError`]. Neither partition is changed.
     pub fn hand_over(&self, target: &Self, until: Offset) -> Result<Offset, HandoverError> {
-        self.log.hand_over(&target.log, until)?;
+        self.shared.log.hand_over(&target.shared.log, until)?;
 
         // Checked afterwards, because a release may run concurrently.
         let log_start = self.progress().log_start();
@@ -374,20 +381,21 @@ impl PartitionHandle {
     /// Whether a sealed segment ends exactly at `offset`.
     #[must_use]
     pub fn is_cut_at(&self, offset: Offset) -> bool {
-        self.log.extents().iter().any(|extent| extent.is_sealed && extent.next == offset)
+        self.shared.log.extents().iter().any(|extent| extent.is_sealed && extent.next == offset)
     }
 
     /// The first stored offset. It is at or below the local start.
     #[must_use]
     pub fn first_offset(&self) -> Offset {
-        let first = self.log.extents().first().map(|extent| extent.base);
+        let first = self.shared.log.extents().first().map(|extent| extent.base);
         first.unwrap_or_else(|| self.progress().high_watermark())
     }
 
     /// Bytes of the segments that hold anything in `[from, until)`.
     #[must_use]
     pub fn bytes_between(&self, from: Offset, until: Offset) -> u64 {
-        self.log
+        self.shared
+            .log
             .extents()
             .into_iter()
             .filter(|extent| extent.next > from && extent.base < until)
@@ -399,31 +407,31 @@ impl PartitionHandle {
     #[must_use]
     pub fn floor(&self, declared: &[(QueueId, Offset)]) -> Option<Floor> {
         let log = self.progress();
-        Floor::of(&self.queues.borrow(), declared, log)
+        Floor::of(&self.shared.queues.borrow(), declared, log)
     }
 
     /// What the last call of [`Self::retention_cut`] kept because of the floor.
     #[must_use]
     pub fn held(&self) -> Option<Held> {
-        *self.held.borrow()
+        *self.shared.held.read()
     }
 
     /// What the last pass of retention kept because of a stream.
     #[must_use]
     pub fn held_by_stream(&self) -> Option<HeldByStream> {
-        *self.held_by_stream.borrow()
+        *self.shared.held_by_stream.read()
     }
 
     /// Sets [`Self::held_by_stream`].
     pub fn set_held_by_stream(&self, held: Option<HeldByStream>) {
-        self.held_by_stream.send_replace(held);
+        *self.shared.held_by_stream.write() = held;
     }
 
     /// Whether the log start lies inside a sealed segment, so that [`Self::shorten`] can reclaim
     /// the space before it.
     #[must_use]
     pub fn has_trimmed_prefix(&self) -> bool {
-        self.log.has_trimmed_prefix()
+        self.shared.log.has_trimmed_prefix()
     }
 
     /// Reclaims the disk space trimmed from the first segment, if the gain justifies copying the
@@ -432,7 +440,8 @@ impl PartitionHandle {
     /// # Errors
     /// As [`Self::read`].
     pub fn shorten(&self) -> Result<u64, ReadError> {
-        self.log
+        self.shared
+            .log
             .shorten(retention::FREED_BYTES_MIN)
             .map_err(|error| self.map_read_error(error, self.progress().log_start()))
     }
@@ -446,7 +455,10 @@ impl PartitionHandle {
         let Some(active) = self.active_extent() else { return Ok(false) };
         if active.max_timestamp.is_none() && active.bytes <= rule.bytes && rule.age_ms.is_some() {
             let from = self.progress().log_start();
-            self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
+            self.shared
+                .log
+                .index_active_segment()
+                .map_err(|error| self.map_read_error(error, from))?;
         }
 
         let start = self.progress().log_start();
@@ -457,13 +469,13 @@ impl PartitionHandle {
 
     /// The active segment, unless it is empty.
     fn active_extent(&self) -> Option<Extent> {
-        self.log.extents().last().copied().filter(|last| !last.is_sealed)
+        self.shared.log.extents().last().copied().filter(|last| !last.is_sealed)
     }
 
     /// Bytes of the partition's segments.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.log.size_bytes()
+        self.shared.log.size_bytes()
     }
 
     /// Converts a segment read error. It takes into account that the log may have been trimmed, or
@@ -477,7 +489,7 @@ impl PartitionHandle {
             quipu_segment::ReadError::Io(failure) => {
                 let is_file_missing = failure.source.kind() == std::io::ErrorKind::NotFound;
                 // The channel closes when the partition is dropped.
-                if is_file_missing && self.published.has_changed().is_err() {
+                if is_file_missing && self.shared.published.has_changed().is_err() {
                     ReadError::Closed
                 } else {
                     failure.into()

@@ -55,7 +55,10 @@ impl Kind {
 
 /// The path of a segment's file.
 pub(crate) fn path(dir: &Path, base: Offset, kind: Kind) -> PathBuf {
-    dir.join(format!("{:0DIGITS$}.{}", base.get(), kind.extension()))
+    let mut path = dir.join(format!("{:0DIGITS$}.{}", base.get(), kind.extension()));
+    // Each segment keeps its path in memory, and `join` has doubled the capacity.
+    path.shrink_to_fit();
+    path
 }
 
 /// The path of a file that accompanies a segment's log file.

@@ -74,8 +74,8 @@ impl<E> From<InvalidPage> for PageError<E> {
 impl PartitionHandle {
     /// Reads the transactions under the lock of the progress, so that both match.
     pub(super) fn stable_view(&self) -> StableView {
-        let progress = self.published.borrow();
-        let transactions = Arc::clone(&self.transactions.published.lock());
+        let progress = self.shared.published.borrow();
+        let transactions = Arc::clone(&self.shared.transactions.published.lock());
         StableView {
             progress: *progress,
             last_stable: transactions.last_stable(*progress),
@@ -138,7 +138,7 @@ impl PartitionHandle {
 
         let mut cold = self.cold_read();
         let batches = cold.batches(limit.block_read(from, until))?;
-        let links = Arc::clone(&self.transactions.links);
+        let links = Arc::clone(&self.shared.transactions.links);
         let mut aborted = AbortedBatches::with_links(transactions, links);
         without_aborted(batches, |batch| {
             self.is_archived_batch_aborted(batch, &mut aborted, &mut cold)
@@ -161,7 +161,7 @@ impl PartitionHandle {
             Ok(is_aborted) => Ok(is_aborted),
             Err(PageError::Read(error)) => Err(error),
             Err(PageError::Invalid(page)) => {
-                let url = format!("of partition {}", self.id);
+                let url = format!("of partition {}", self.shared.id);
                 Err(ArchiveError::Damaged { url, cause: page.to_string() }.into())
             }
         }
@@ -172,7 +172,7 @@ impl PartitionHandle {
     /// read, where the log is intact.
     #[must_use]
     pub fn take_damaged_page(&self) -> Option<Offset> {
-        self.transactions.damaged_page.lock().take()
+        self.shared.transactions.damaged_page.lock().take()
     }
 
     /// Returns a function that checks whether a batch below the last stable offset of `state` is
@@ -181,7 +181,7 @@ impl PartitionHandle {
         &self,
         state: Arc<Transactions>,
     ) -> impl Fn(&BatchHeader) -> Result<bool, LogError> {
-        let links = Arc::clone(&self.transactions.links);
+        let links = Arc::clone(&self.shared.transactions.links);
         let aborted = RefCell::new(AbortedBatches::with_links(state, links));
 
         move |batch| match aborted
@@ -191,7 +191,7 @@ impl PartitionHandle {
             Ok(is_aborted) => Ok(is_aborted),
             Err(PageError::Read(error)) => Err(error),
             Err(PageError::Invalid(InvalidPage(at))) => {
-                Err(self.log.corruption_at(at, Defect::AbortedPage))
+                Err(self.shared.log.corruption_at(at, Defect::AbortedPage))
             }
         }
     }
@@ -200,9 +200,9 @@ impl PartitionHandle {
     fn read_marker(&self, offset: Offset) -> Result<Vec<Bytes>, LogError> {
         // A read returns its first batch whatever the size limit.
         let bytes_max = 1;
-        let result = self.log.read(offset, offset.plus(1), bytes_max);
+        let result = self.shared.log.read(offset, offset.plus(1), bytes_max);
         if let Err(LogError::Corruption(_)) = result {
-            *self.transactions.damaged_page.lock() = Some(offset);
+            *self.shared.transactions.damaged_page.lock() = Some(offset);
         }
         result
     }

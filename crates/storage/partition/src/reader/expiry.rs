@@ -61,7 +61,7 @@ impl PartitionHandle {
             let ahead_ms = limits.ahead_ms;
             let written_at = |part: &Extent| {
                 let archived_at = archived_at.get(&part.next).copied();
-                let at = archived_at.or_else(|| self.log.written_at(part.base))?;
+                let at = archived_at.or_else(|| self.shared.log.written_at(part.base))?;
                 (!is_ahead(at, now, ahead_ms)).then_some(at)
             };
             retention::correct_future_timestamps(
@@ -75,7 +75,7 @@ impl PartitionHandle {
             let held = wait
                 .zip(limits.age_ms)
                 .and_then(|(wait, age_ms)| wait.extend(&mut extents, age_ms, now, written_at));
-            self.held.send_replace(held);
+            *self.shared.held.write() = held;
             Ok(retention::cut(&extents, progress, limits, now, aged_segments_max))
         };
 
@@ -89,7 +89,10 @@ impl PartitionHandle {
             && self.active_extent().is_some_and(|active| active.max_timestamp.is_none())
         {
             let from = progress.log_start();
-            self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
+            self.shared
+                .log
+                .index_active_segment()
+                .map_err(|error| self.map_read_error(error, from))?;
             return find_cut();
         }
 
@@ -106,7 +109,7 @@ impl PartitionHandle {
         catalog_use: CatalogUse,
     ) -> Result<Parts, ReadError> {
         // In this order, because a concurrent release would otherwise leave a hole in the list.
-        let segments = self.log.extents();
+        let segments = self.shared.log.extents();
         let section = self.archive();
 
         let mut parts = Parts::default();
@@ -148,6 +151,7 @@ impl PartitionHandle {
     ) -> Result<Option<Cut>, ReadError> {
         let log_start = progress.log_start();
         let point = self
+            .shared
             .log
             .find_trim_point(log_start, retained_bytes, retention::FREED_BYTES_MIN)
             .map_err(|error| self.map_read_error(error, log_start))?;
@@ -168,8 +172,8 @@ impl PartitionHandle {
     /// The segments, in which the time of writing replaces a timestamp that is too far ahead.
     #[must_use]
     pub fn dated_segments(&self, now: TimestampMs, ahead_ms: u64) -> Vec<Extent> {
-        let mut segments = self.log.extents();
-        let written_at = |segment: &Extent| self.log.written_at(segment.base);
+        let mut segments = self.shared.log.extents();
+        let written_at = |segment: &Extent| self.shared.log.written_at(segment.base);
         retention::correct_future_timestamps(&mut segments, now, ahead_ms, Some(now), written_at);
         segments
     }

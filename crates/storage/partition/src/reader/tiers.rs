@@ -40,7 +40,7 @@ impl PartitionHandle {
         }
 
         let offset = Offset::new(from.get() - 1);
-        let local = self.unless_released(offset, || self.log.header_at(offset));
+        let local = self.unless_released(offset, || self.shared.log.header_at(offset));
         match local.unwrap_or_else(|| self.cold_read().header_at(offset)) {
             Ok(header) => Ok((!header.has_gaps()).then_some(header.crc)),
             Err(error @ (ReadError::Cold(_) | ReadError::Closed)) => Err(error),
@@ -71,7 +71,7 @@ impl PartitionHandle {
                 return Ok(Some(hit));
             }
 
-            let search = || self.log.offset_for_timestamp(at, local_start, until);
+            let search = || self.shared.log.offset_for_timestamp(at, local_start, until);
             if let Some(local) = self.unless_released(local_start, search) {
                 return local;
             }
@@ -92,7 +92,7 @@ impl PartitionHandle {
             let until = until.min(progress.high_watermark());
             let local_start = cold.end().max(progress.log_start());
 
-            let search = || self.log.offset_of_max_timestamp(local_start, until);
+            let search = || self.shared.log.offset_of_max_timestamp(local_start, until);
             let Some(local) = self.unless_released(local_start, search) else { continue };
             let local = local?;
 
@@ -122,7 +122,7 @@ impl PartitionHandle {
     #[must_use]
     pub fn unarchived_bytes(&self) -> u64 {
         let from = self.archive().end().max(self.progress().log_start());
-        self.log.extents().iter().map(|extent| bytes_from(extent, from)).sum()
+        self.shared.log.extents().iter().map(|extent| bytes_from(extent, from)).sum()
     }
 
     /// Reads stored batches from the tier that has `from`.
@@ -143,8 +143,8 @@ impl PartitionHandle {
         limit: Limit,
     ) -> Result<Vec<Bytes>, LogError> {
         match limit {
-            Limit::Soft(bytes_max) => self.log.read(from, until, bytes_max),
-            Limit::Hard(bytes_max) => self.log.read_within(from, until, bytes_max),
+            Limit::Soft(bytes_max) => self.shared.log.read(from, until, bytes_max),
+            Limit::Hard(bytes_max) => self.shared.log.read_within(from, until, bytes_max),
         }
     }
 
@@ -164,7 +164,7 @@ impl PartitionHandle {
     }
 
     pub(super) fn cold_read(&self) -> ColdRead<'_> {
-        ColdRead::new(&self.cold)
+        ColdRead::new(&self.shared.cold)
     }
 }
 
