@@ -207,10 +207,15 @@ async fn readers_see_only_committed_records_and_an_operators_abort_releases_them
     };
     Box::pin(follow(&[0, 4], 7)).await?;
     check_readers(&cluster, &client, &[0, 4]).await?;
-    for (offset, code) in [(0, 0), (1, 3), (2, 3), (7, 3)] {
-        let found = operator.run(&["find", "--id", &format!("fees/0@{offset}")]).await?;
-        ensure!(found.code == Some(code), "{offset}: {found:?}");
+    for (offset, count) in [(0, 1), (1, 0), (2, 0), (7, 0)] {
+        let id = format!("fees/0@{offset}");
+        let found = operator.run(&["find", "--id", &id, "-o", "json"]).await?;
+        let (code, report) = (found.code, found.json()?);
+        ensure!(code == Some(7) && report["partitions_searched"] == 0, "{offset}: {report}");
+        ensure!(report["events"].as_array().map(Vec::len) == Some(count), "{offset}: {report}");
     }
+    let exported = operator.run(&["audit", "export", "--correlation", "fees/0@8"]).await?;
+    ensure!(exported.code == Some(7), "{exported:?}");
 
     // An offset behind the open transaction is a valid position, unlike one above the end.
     for (offset, is_valid) in [("9", true), ("10", false)] {

@@ -15,6 +15,10 @@ mod show;
 #[cfg(test)]
 mod tests;
 
+/// Why a search is incomplete if it has hidden offsets.
+pub(crate) const HIDDEN_BY_TRANSACTION: &str =
+    "an open transaction hides records; try again when it has ended: see `quipu transaction list`";
+
 /// Runs `quipu trace`.
 pub fn run(global: &Global, args: TraceArgs) -> anyhow::Result<()> {
     search_and_show(global, SearchKey::CorrelationId(check_id(args.correlation_id)?), args.search)

@@ -104,17 +104,7 @@ impl Export {
         let admin = client.admin();
         let found = trace::find_events(&admin, &query).await?;
         check_search(id, &found)?;
-
-        let denied_count = found.denied.len();
-        if denied_count > 0 {
-            let why = "the exporter may not subscribe to them";
-            self.remarks
-                .push(format!("{denied_count} topic(s) were not searched for events: {why}"));
-        }
-        if !args.topics.is_empty() {
-            let count = args.topics.len();
-            self.remarks.push(format!("only {count} chosen topic(s) were searched for events"));
-        }
+        self.remarks.extend(search_remarks(&found, args.topics.len()));
 
         let topics = admin.list_topics().await?;
         let ids: BTreeMap<_, _> = topics.into_iter().map(|it| (it.name, it.topic_id)).collect();
@@ -264,10 +254,31 @@ fn check_search(id: &str, found: &Findings) -> anyhow::Result<()> {
         };
         return Err(Failure::with_code(FAILED, message));
     }
+    if found.events.is_empty() && found.hidden_offsets > 0 {
+        return Err(Failure::incomplete(trace::HIDDEN_BY_TRANSACTION));
+    }
     if found.events.is_empty() {
         return Err(no_events_error(id, &found.denied));
     }
     Ok(())
+}
+
+/// What a search has left out. `chosen_topics` is 0 if the caller named none.
+fn search_remarks(found: &Findings, chosen_topics: usize) -> Vec<String> {
+    let mut remarks = Vec::new();
+    let denied_count = found.denied.len();
+    if denied_count > 0 {
+        let why = "the exporter may not subscribe to them";
+        remarks.push(format!("{denied_count} topic(s) were not searched for events: {why}"));
+    }
+    if found.hidden_offsets > 0 {
+        let (count, why) = (found.hidden_offsets, "an open transaction hid them");
+        remarks.push(format!("{count} offset(s) were not searched for events: {why}"));
+    }
+    if chosen_topics > 0 {
+        remarks.push(format!("only {chosen_topics} chosen topic(s) were searched for events"));
+    }
+    remarks
 }
 
 /// The error for a search that found no event, and could not read `denied_topics`.
@@ -322,5 +333,21 @@ impl Spans {
             .into_iter()
             .map(|(chain, span)| (chain, span.first_seq..=span.last_seq))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_export_states_that_an_open_transaction_hid_records_from_its_search() {
+        assert!(search_remarks(&Findings::default(), 0).is_empty());
+
+        let found = Findings { hidden_offsets: 2, ..Findings::default() };
+        assert_eq!(
+            search_remarks(&found, 0),
+            ["2 offset(s) were not searched for events: an open transaction hid them"]
+        );
     }
 }

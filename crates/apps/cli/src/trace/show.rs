@@ -144,6 +144,9 @@ pub(super) fn outcome(
             );
             return cut_by_limit(is_limit_explicit, &why);
         }
+        None if report.problems.is_empty() && report.hidden_offsets > 0 => {
+            return Err(Failure::incomplete(super::HIDDEN_BY_TRANSACTION));
+        }
         _ if !report.is_complete => {
             let why = "the result is incomplete: not everything could be read; see `quipu doctor`";
             (UNAVAILABLE, why.to_owned())

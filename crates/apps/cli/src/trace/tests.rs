@@ -214,6 +214,7 @@ fn an_incomplete_search_is_never_reported_as_not_found() {
     assert_eq!(code(|_| ()), (Some(NOT_FOUND), true));
     assert_eq!(code(|it| it.events.push(event(0, "a", None))), (None, true));
     assert_eq!(code(|it| it.add_problem("fees/0".into(), "no leader")), (Some(UNAVAILABLE), false));
+    assert_eq!(code(|it| it.hidden_offsets = 1), (Some(INCOMPLETE), false));
     assert_eq!(code(|it| it.stop = Some(Stop::Limit)), (Some(INCOMPLETE), false));
     assert_eq!(code(|it| it.stop = Some(Stop::Interrupted)), (Some(INCOMPLETE), false));
 }

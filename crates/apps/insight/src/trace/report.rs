@@ -128,7 +128,9 @@ impl Report {
         findings.problems.sort();
         Self {
             events: arranged_events,
-            is_complete: findings.stop.is_none() && findings.problems.is_empty(),
+            is_complete: findings.stop.is_none()
+                && findings.problems.is_empty()
+                && findings.hidden_offsets == 0,
             stopped: findings.stop,
             problems: findings.problems,
             since: query.since.map(document::time),

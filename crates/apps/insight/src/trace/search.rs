@@ -248,7 +248,7 @@ impl<'a> Search<'a> {
             if findings.events.len() > *limit {
                 findings.events.truncate(*limit);
                 findings.stop = Some(Stop::Limit);
-            } else if page.offsets_left == 0 && undecodable == 0 {
+            } else if page.offsets_left == 0 && page.hidden_offsets == 0 && undecodable == 0 {
                 findings.searched.insert(partition.clone());
             }
         }
