@@ -25,7 +25,8 @@ pub enum Copies {
 }
 
 impl Copies {
-    pub(crate) fn skips(&self, record: &Record) -> bool {
+    /// Whether a reader with this choice leaves out `record`.
+    pub fn skips(&self, record: &Record) -> bool {
         if !record.is_in_store || !record.is_copy() {
             return false;
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quipu_backup::manifest::Partition;
 use quipu_backup::{CommittedReader, Manifest, Repository};
-use quipu_client::{End, Record, Start, TimestampMs, framework};
+use quipu_client::{Copies, End, Record, Start, TimestampMs, framework};
 use quipu_insight::decode::SchemaKey;
 use quipu_insight::document::time;
 use quipu_types::Offset;
@@ -83,8 +83,7 @@ pub(super) async fn export(
                     is_in_store,
                 };
                 let is_in_window = window.advance(offset, timestamp);
-                let is_copy_in_store = is_in_store && record.is_copy();
-                if is_in_window && !is_copy_in_store {
+                if is_in_window && !Copies::None.skips(&record) {
                     writer.write_record(&record, async |key| schema(&manifest, key)).await?;
                 }
             }
