@@ -13,12 +13,15 @@ async fn a_restore_needs_neither_the_old_archive_nor_a_new_one() -> Result<()> {
     let old = Rig::with_topic(1, &[]).await?;
     old.extend(0..8).await?;
     old.operate(&format!("backup create {location}")).await?;
+    let old_id = old.client.admin().describe_topic(TOPIC).await?.topic_id;
     drop(old);
 
     let cluster = Cluster::start_with(ClusterOptions { nodes: 1, ..<_>::default() }).await?;
     let mut new = Rig::of(cluster, Bucket::new()?).await?;
     let restore = format!("backup restore {location} --yes --offset-gap 0");
-    new.expect_exit(&restore, 0, "archive.url").await?;
+    let ended = new.expect_exit(&restore, 0, "archive.url").await?;
+    let advice = format!("delete the folder that has the subfolder {old_id}");
+    ensure!(ended.stderr.contains(&advice), "{ended:?}");
 
     let archive = new.wait_for_replica(1, |_| true).await?;
     ensure!(archive.end == 0 && archive.local_start == 0, "{archive:?}");

@@ -506,7 +506,7 @@ fn coordinator_warnings(manifest: &Manifest) -> Vec<String> {
     warnings
 }
 
-/// A backup does not name the archive's folder, so the id of its largest topic identifies it.
+/// A backup does not name the archive's folder, so the id of an archived topic identifies it.
 fn former_archive_warning(manifest: &Manifest, scope: &Scope) -> Option<String> {
     if *scope != Scope::Cluster {
         return None;
@@ -585,4 +585,27 @@ async fn select_manifest(
         observer.progress(done, backups.len() as u64);
     }
     Err(RestoreError::UnknownTopic { topic: source.clone(), time: time_text(last) })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::TopicId;
+
+    use super::*;
+
+    #[test]
+    fn the_former_archive_is_identified_by_a_topic_that_is_still_archived() {
+        let topic = |id: u8, archive: &str| Topic {
+            id: TopicId::from_bytes([id; 16]),
+            config: [("archive".to_owned(), archive.to_owned())].into(),
+            was_archived: true,
+            ..Topic::default()
+        };
+        let topics = vec![topic(1, "off"), topic(2, "on"), topic(3, "off")];
+        let manifest = Manifest { topics, ..Manifest::default() };
+
+        let warning = former_archive_warning(&manifest, &Scope::Cluster).unwrap();
+
+        assert!(warning.contains(&manifest.topics[1].id.to_string()), "{warning}");
+    }
 }
