@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, NewTopic};
+use quipu_client::{NewRecord, NewTopic, Record};
 use quipu_testkit::{Cluster, metrics, read_all, replicas, until};
 use serde_json::Value;
 
@@ -16,6 +16,9 @@ use crate::storage::bad_start::journal::{flip, newest, used_bytes};
 const ENTRY: &[u8] = b"QJF\xB1\x02";
 /// The distance from the start of a frame to its payload.
 const HEADER_BYTES: usize = 64;
+/// Payloads that a line of JSON could change.
+const SPACED_JSON: &str = "{\n\t\"fee\": 1.50\n}";
+const BINARY: &[u8] = b"\xff\0\n";
 
 /// In the first case a checkpoint covers everything that is damaged. In the second, the damaged
 /// events exist only in the journal.
@@ -70,12 +73,14 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     for begin in (220..500).step_by(20) {
         publish(&client, begin..begin + 20).await?;
     }
+    client.publish(NewRecord::new(TOPIC, SPACED_JSON).key(BINARY).header("seal", BINARY)).await?;
+    client.publish(NewRecord::new(TOPIC, BINARY)).await?;
     cluster.node(1).kill()?;
     damage(&data, 3, 4)?;
     let report = look(&[&data])?;
     let lost = lost(&report)?;
     let [(_, kept, readable)] = lost.as_slice() else { anyhow::bail!("{report}") };
-    ensure!((200..500).contains(kept) && *readable > 0 && kept + readable < 500, "{report}");
+    ensure!((200..500).contains(kept) && *readable > 0 && kept + readable < 502, "{report}");
     let saved = data.with_file_name("saved.jsonl");
     let args = ["--yes", "--save-events", saved.to_str().context("the path is not valid UTF-8")?];
     let done = recover(&[&data], &args, None)?;
@@ -83,16 +88,12 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let client = cluster.client().await?;
-    let values = values_of(&client).await?;
-    ensure!(u64::try_from(values.len())? == *kept, "{} events, not {kept}", values.len());
+    let count = read_all(&client, TOPIC).await?.len();
+    ensure!(u64::try_from(count)? == *kept, "{count} events, not {kept}");
     republish(&cluster, &saved).await?;
-    let values = values_of(&client).await?;
-    ensure!(u64::try_from(values.len())? == kept + readable, "{} events", values.len());
-    // The values are in order, without those of the damaged batch.
-    let mut numbers = values.iter().map(|value| value.parse::<u64>());
-    ensure!(
-        numbers.try_fold(0, |next, it| it.map(|it| if it >= next { it + 1 } else { 999 }))? == 500
-    );
+    let events = read_all(&client, TOPIC).await?;
+    ensure!(u64::try_from(events.len())? == kept + readable, "{} events", events.len());
+    check_republished(&events)?;
     publish(&client, 500..520).await?;
 
     // Now lose the journal's disk, so that only the last checkpoint remains.
@@ -105,17 +106,26 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let left = read_all(&cluster.client().await?, TOPIC).await?.len();
-    ensure!((200..=520).contains(&left), "{left} events");
+    ensure!((200..=522).contains(&left), "{left} events");
     cluster.end();
     Ok(())
 }
 
-async fn values_of(client: &Client) -> Result<Vec<String>> {
-    let mut values = Vec::new();
-    for record in read_all(client, TOPIC).await? {
-        values.push(String::from_utf8(record.value.context("the event has no value")?.to_vec())?);
+/// The numbers are in order, without those of the damaged batch, and no byte has changed.
+fn check_republished(events: &[Record]) -> Result<()> {
+    let [numbered @ .., spaced, binary] = events else { anyhow::bail!("too few events") };
+    let mut numbers = Vec::new();
+    for event in numbered {
+        let value = event.value.as_deref().context("the event has no value")?;
+        numbers.push(std::str::from_utf8(value)?.parse::<u64>()?);
     }
-    Ok(values)
+    ensure!(numbers.is_sorted_by(|a, b| a < b) && numbers.last() == Some(&499), "{numbers:?}");
+
+    ensure!(spaced.value.as_deref() == Some(SPACED_JSON.as_bytes()), "{spaced:?}");
+    ensure!(spaced.key.as_deref() == Some(BINARY), "{spaced:?}");
+    ensure!(spaced.header("seal").flatten().is_some_and(|it| it == BINARY), "{spaced:?}");
+    ensure!(binary.value.as_deref() == Some(BINARY), "{binary:?}");
+    Ok(())
 }
 
 /// Publishes the saved events with the commands of the guide.
