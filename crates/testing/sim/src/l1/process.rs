@@ -68,6 +68,8 @@ pub(crate) struct Process {
     count: watch::Sender<usize>,
     metadata: OnceLock<Metadata>,
     routes: OnceLock<Routes>,
+    /// Set only in runs with a broker.
+    local: OnceLock<Weak<quipu_node::Node>>,
     archiving: OnceLock<Archiving>,
     rng: Mutex<Rng>,
 }
@@ -134,6 +136,7 @@ impl Process {
             count: watch::Sender::new(0),
             metadata: OnceLock::new(),
             routes: OnceLock::new(),
+            local: OnceLock::new(),
             archiving: OnceLock::new(),
             rng: Mutex::new(rng),
         }
@@ -167,6 +170,11 @@ impl Process {
     /// yet.
     pub(crate) fn routes(&self) -> Option<Routes> {
         self.routes.get().cloned()
+    }
+
+    /// Whether the node has agreed on the time with other nodes since it started.
+    pub(crate) fn has_trusted_time(&self) -> bool {
+        self.local.get().and_then(Weak::upgrade).is_some_and(|it| it.trusted_time().is_some())
     }
 
     pub(crate) const fn clock(&self) -> &Clock {
@@ -221,6 +229,7 @@ impl Process {
             clock,
             tasks: self.tasks.clone(),
         });
+        let _ = self.local.set(Arc::downgrade(&node));
         self.tasks.spawn("images", OnExit::Log, broker_env.replicate_to(node.metadata.clone()));
         let indexes = Indexes::new(&node, broker_env.index(node.id));
         let queues = Queues::new(&node, &indexes);

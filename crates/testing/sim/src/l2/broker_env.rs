@@ -193,6 +193,11 @@ impl BrokerSimEnv {
         }
     }
 
+    /// Whether the wall clock of a machine other than `node` has jumped.
+    pub(super) fn has_other_jumped(&self, node: NodeId) -> bool {
+        self.walls.lock().iter().any(|(other, wall)| *other != node && wall.jump_ms != 0)
+    }
+
     /// The first image.
     fn image(&self) -> Image {
         let nodes: Vec<NodeId> = (1..=self.plan.cluster.nodes).map(NodeId::new).collect();

@@ -107,6 +107,14 @@ impl Trouble {
         // A queue may deliver a year late if most clocks are wrong, so only one clock jumps.
         let node = if self.env.broker_env.plan.has_queues() { NodeId::new(1) } else { node };
         let by = pick(&mut self.rng, &JUMPS_MS);
+        if self.env.broker_env.has_other_jumped(node)
+            && let Some(starting) = self.node_without_trusted_time()
+        {
+            // Nodes that start with the same wrong time cannot tell it from a long outage.
+            let note = format_args!("no second clock jumps, because node {starting} is starting");
+            return self.env.cluster_env.context.note(note);
+        }
+
         let event = format_args!("the clock of node {node} is off by {by} ms");
         self.env.cluster_env.context.count(Event::Jumped, event);
         self.env.broker_env.set_jump(node, by);
@@ -119,6 +127,13 @@ impl Trouble {
             stop.run_until_cancelled(tokio::time::sleep(lasts)).await;
             broker_env.set_jump(node, 0);
         });
+    }
+
+    fn node_without_trusted_time(&self) -> Option<NodeId> {
+        let is_starting = |node: &NodeId| {
+            self.env.host(*node).process().is_some_and(|process| !process.has_trusted_time())
+        };
+        self.env.nodes().into_iter().find(is_starting)
     }
 
     /// Trims partitions as retention would if it trusted the wall clock.
