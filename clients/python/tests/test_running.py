@@ -231,7 +231,7 @@ def test_a_thread_that_has_lost_its_lock_does_not_meet_its_next_delivery(cluster
         released.wait(WAIT)
 
     async def renew_nothing(*_):
-        await asyncio.Event().wait()
+        raise QuipuError({"title": "DEADLINE", "status": 504, "detail": "the commit is slow"})
 
     monkeypatch.setattr("quipu._queues.deliveries.Deliveries.renew", renew_nothing)
     bus.publish(0, topic=topic)
