@@ -289,10 +289,16 @@ impl TrustedTime {
 /// milliseconds on the monotonic clock.
 ///
 /// It is the moment of the call at which the two clocks differ least. With the middle of the call, a
-/// slow request would make a correct clock seem ahead, and delayed records would be early.
+/// slow request would make a correct clock seem ahead, and delayed records would be early. If this
+/// node's clock is far ahead, it says nothing about that moment. The end of the call is used then,
+/// because it never makes the other clock seem ahead.
 fn read_at(clock: &Clock, requested_at: Duration, their_wall_ms: i64) -> i64 {
+    let (start_ms, end_ms) = (millis(requested_at), millis(clock.monotonic()));
     let ago_ms = clock.wall_ms().saturating_sub(their_wall_ms).max(0);
-    millis(clock.monotonic()).saturating_sub(ago_ms).max(millis(requested_at))
+    let equal_at_ms = end_ms.saturating_sub(ago_ms);
+
+    let is_far_ahead = start_ms.saturating_sub(equal_at_ms) > millis(WAIT);
+    if is_far_ahead { end_ms } else { equal_at_ms.max(start_ms) }
 }
 
 /// The initial trusted time: normally `now_ms`. If `now_ms` is far from the time that the previous
@@ -449,8 +455,18 @@ mod tests {
         let clock = Clock::fixed(NOW_MS);
         let requested_at = clock.monotonic();
         tokio::time::advance(Duration::from_secs(1)).await;
-        let read = [-100, -DAY_MS, DAY_MS].map(|it| read_at(&clock, requested_at, NOW_MS + it));
+        let read = [-100, -1_100, DAY_MS].map(|it| read_at(&clock, requested_at, NOW_MS + it));
         assert_eq!(read.map(|it| it - millis(requested_at)), [900, 0, 1_000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_call_from_a_wrong_clock_does_not_make_a_correct_clock_seem_ahead() {
+        for wrong_ms in [5_000, DAY_MS, -DAY_MS] {
+            let clock = Clock::fixed(NOW_MS + wrong_ms);
+            let requested_at = clock.monotonic();
+            tokio::time::advance(WAIT).await;
+            assert_eq!(read_at(&clock, requested_at, NOW_MS), millis(clock.monotonic()));
+        }
     }
 
     #[tokio::test(start_paused = true)]
