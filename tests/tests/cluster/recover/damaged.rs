@@ -10,12 +10,10 @@ use serde_json::Value;
 
 use super::{TOPIC, WAIT, counts, data, publish, recover, said, started, started_with};
 use crate::cli::operator::Operator;
-use crate::storage::bad_start::journal::{flip, newest, used_bytes};
+use crate::storage::bad_start::journal::{HEADER_BYTES, flip, newest, used_bytes};
 
 /// The first bytes of an entry's frame (`docs/formats/journal.md`).
 const ENTRY: &[u8] = b"QJF\xB1\x02";
-/// The distance from the start of a frame to its payload.
-const HEADER_BYTES: usize = 64;
 /// Payloads that a line of JSON could change.
 const SPACED_JSON: &str = "{\n\t\"fee\": 1.50\n}";
 const BINARY: &[u8] = b"\xff\0\n";

@@ -1,6 +1,7 @@
 //! Journals with missing or modified bytes. A torn tail is truncated, but earlier damage is not.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +14,11 @@ use crate::storage::bad_start::node::{
 };
 
 const RECORDS: usize = 400;
+
+// The layout of a frame (`docs/formats/journal.md`).
+pub(crate) const HEADER_BYTES: usize = 64;
+const FILE_NUMBER: Range<usize> = 8..16;
+const PAYLOAD_BYTES: Range<usize> = 36..40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_the_middle_is_refused_and_a_torn_tail_is_cut() -> Result<()> {
@@ -38,18 +44,17 @@ async fn damage_in_the_middle_is_refused_and_a_torn_tail_is_cut() -> Result<()> 
         flip(&journal, at)?;
     }
 
-    // A write interrupted by a crash: its last bytes are missing.
-    torn(&journal, used - 3)?;
+    // A write interrupted by a crash: a header of this file whose last bytes are missing.
+    append(&journal, &std::fs::read(&journal)?[..HEADER_BYTES - 3])?;
     recover(&mut cluster).await.context("a torn tail")?;
+    ensure!(cluster.node(1).log().contains("ended in an incomplete write"), "{}", cluster.tails());
     publish(&client, RECORDS..RECORDS + 10).await?;
     holds(&client, RECORDS + 10).await?;
 
     // A write that never completed: garbage where the next frame would start.
     cluster.node(1).kill()?;
     let journal = newest(&data)?;
-    let used = used_bytes(&journal)?;
-    let end = used.next_multiple_of(8);
-    File::options().write(true).open(&journal)?.write_all_at(&[0xA5; 100], end)?;
+    append(&journal, &[0xA5; 100])?;
     recover(&mut cluster).await.context("garbage after the tail")?;
     holds(&client, RECORDS + 10).await?;
 
@@ -172,7 +177,20 @@ pub(crate) fn flip(file: &Path, at: u64) -> Result<()> {
     Ok(())
 }
 
-/// Zeroes the file from `from` on, as an interrupted write would leave it.
+/// Writes `tail` where the next frame would start. The last frame stays intact, because after a kill
+/// it can be an acknowledged entry.
+fn append(file: &Path, tail: &[u8]) -> Result<()> {
+    let bytes = std::fs::read(file)?;
+    let mut end = 0;
+    while bytes[end..][FILE_NUMBER] == bytes[FILE_NUMBER] {
+        let payload_bytes = u32::from_le_bytes(bytes[end..][PAYLOAD_BYTES].try_into()?);
+        end += HEADER_BYTES + usize::try_from(payload_bytes)?.next_multiple_of(8);
+    }
+    File::options().write(true).open(file)?.write_all_at(tail, u64::try_from(end)?)?;
+    Ok(())
+}
+
+/// Zeroes the file from `from` on, which can destroy acknowledged entries.
 fn torn(file: &Path, from: u64) -> Result<()> {
     let used = used_bytes(file)?;
     ensure!(from < used, "nothing to tear off at {from} of {used}");
