@@ -243,6 +243,11 @@ async fn readers_see_only_committed_records_and_an_operators_abort_releases_them
     Box::pin(follow(&[8], 10)).await?;
     check_readers(&cluster, &client, &[0, 4, 8]).await?;
     ensure!(piped == [0, 4, 8] && stored(&lake.join(TOPIC))? == piped, "{piped:?}");
+    // No record is hidden any more, so a marker or an aborted record is known to be no event.
+    for (offset, code) in [(1, 3), (2, 3), (7, 3), (8, 0)] {
+        let found = operator.run(&["find", "--id", &format!("fees/0@{offset}")]).await?;
+        ensure!(found.code == Some(code), "{offset}: {found:?}");
+    }
 
     // As a dead-letter topic, it has nothing open once its three records are discarded.
     admin.commit_offsets(quipu_types::dead_letters::GROUP, [(TOPIC, 0, 0)]).await?;
