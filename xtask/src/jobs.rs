@@ -81,6 +81,9 @@ impl Job {
         let mark = log.lines().rev().find_map(|line| line.strip_prefix(MARK)).unwrap_or("0");
         let tests = match self {
             Self::Tests(_) => log.lines().filter_map(TestReport::of_line).collect(),
+            Self::Python(_) if mark.ends_with(FAILED) => {
+                log.lines().filter_map(failed_python_test).collect()
+            }
             Self::Cargo(..) | Self::Python(_) | Self::Xtask(_) => Vec::new(),
         };
 
@@ -114,8 +117,8 @@ impl Job {
         };
 
         // A suite in Python starts from its beginning, and might then pass.
-        let has_failed_before =
-            matches!(self, Self::Python(_)) && self.log(run).lines().any(is_python_failure);
+        let has_failed_before = matches!(self, Self::Python(_))
+            && self.log(run).lines().any(|line| failed_python_test(line).is_some());
         let has_succeeded = match self.command(run, &earlier)? {
             _ if has_failed_before => false,
             Some(command) => self.execute(command, run, &mut log)?,
@@ -206,13 +209,14 @@ impl Job {
     }
 }
 
-/// Whether a line reports a failed test, in the form of `suite_outcome.py` or of `pytest --verbose`.
-fn is_python_failure(line: &str) -> bool {
-    if line.starts_with("FAIL  ") {
-        return true;
-    }
-    let Some((_, test)) = line.split_once(".py::") else { return false };
-    test.contains(" FAILED") || test.contains(" ERROR")
+/// The failed test that a line reports, in the form of `suite_outcome.py` or of `pytest --verbose`.
+fn failed_python_test(line: &str) -> Option<TestReport> {
+    let name = line.strip_prefix("FAIL  ").or_else(|| {
+        let (_, test) = line.split_once(".py::")?;
+        let (name, _) = test.split_once(" FAILED").or_else(|| test.split_once(" ERROR"))?;
+        Some(name)
+    })?;
+    Some(TestReport { name: name.to_owned(), seconds: 0.0, passed: false })
 }
 
 struct Log {

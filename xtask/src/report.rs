@@ -51,7 +51,7 @@ impl Outcome {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct TestReport {
     pub(crate) name: String,
-    seconds: f64,
+    pub(crate) seconds: f64,
     pub(crate) passed: bool,
 }
 

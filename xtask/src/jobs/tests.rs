@@ -95,18 +95,18 @@ fn a_job_whose_log_was_removed_has_failed() {
 }
 
 #[test]
-fn a_failure_of_a_suite_in_python_before_an_interruption_is_not_forgotten() {
-    let cases = [
-        ("FAIL  a test\n", Outcome::Failed),
-        ("test_shop.py::test_refund FAILED [ 10%]\n", Outcome::Failed),
-        ("test_shop.py::test_refund ERROR [ 10%]\n", Outcome::Failed),
-        ("test_shop.py::test_refund PASSED [ 10%]\n", Outcome::Passed),
+fn a_failure_of_a_suite_in_python_is_named_even_after_an_interruption() {
+    let cases: [(&str, &[&str]); 4] = [
+        ("FAIL  a test\n", &["a test"]),
+        ("test_shop.py::test_refund FAILED [ 10%]\n", &["test_refund"]),
+        ("test_shop.py::test_refund ERROR [ 10%]\n", &["test_refund"]),
+        ("test_shop.py::test_refund PASSED [ 10%]\n", &[]),
     ];
-    for (log, outcome) in cases {
+    for (log, failures) in cases {
         let bench = Bench::new();
         let job = Job::Python(vec!["-c", "pass"]);
         fs::write(job.file(&bench.run(), "log"), log).unwrap();
-        assert_eq!(job.run(&bench.run()).outcome(), outcome, "{log}");
+        assert_eq!(job.run(&bench.run()).failures(), failures, "{log}");
     }
 }
 
