@@ -380,8 +380,8 @@ pub enum Command {
     /// Shows the events with a correlation id as a tree of causes.
     ///
     /// It also shows what each group and queue did with them. Exits with code 3 if there is no such
-    /// event, and with code 5 if a partition or a group could not be read. Ctrl-C prints what has
-    /// been found so far.
+    /// event, with code 5 if a partition or a group could not be read, and with code 7 if the search
+    /// stopped early or an open transaction hides records. Ctrl-C prints what has been found so far.
     #[command(after_help = "Examples:\n  quipu trace C-991\n  \
         quipu trace C-991 --since 7d --topic court.case.filed --topic court.risk.scored\n  \
         quipu trace C-991 -o json")]

@@ -31,7 +31,8 @@ pub enum AuditVerb {
     ///
     /// `quipu audit verify --file` checks the file. With --correlation, it has the records of who
     /// published, read and committed the events with that correlation id. That needs `subscribe` on
-    /// their topics. Exits with code 3 if there is no such event.
+    /// their topics. Exits with code 3 if there is no such event, and with code 7 if it found none
+    /// while an open transaction hides records.
     #[command(
         after_help = "Examples:\n  quipu audit export --correlation C-991 -f C-991.jsonl\n  \
         quipu audit export --since 2026-11-01 --until 2026-12-01 -f november.jsonl"
