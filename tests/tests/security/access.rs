@@ -14,6 +14,7 @@ mod restarts;
 mod rules;
 mod schemas;
 mod scram;
+mod stopping;
 pub(crate) mod streams;
 mod summary;
 mod tickets;

@@ -334,6 +334,13 @@ impl Consensus {
         self.peers.announce_stop();
     }
 
+    /// Whether [`Self::announce_stop`] was called. From then on, the Raft groups and the connections
+    /// to the peers can close at any time.
+    #[must_use]
+    pub fn has_announced_stop(&self) -> bool {
+        self.peers.has_announced_stop()
+    }
+
     /// Whether a node last reported that it is low on disk space, that its disk hangs, or that it
     /// is stopping.
     #[must_use]

@@ -156,13 +156,17 @@ impl Peers {
         self.request_heartbeat();
     }
 
+    pub(crate) fn has_announced_stop(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Whether a node last reported that it is low on disk space, that its disk hangs, or that it
     /// is stopping.
     pub(crate) fn is_unfit_to_lead(&self, node: NodeId) -> bool {
         if node == self.node() {
             return self.disk.measured_state() != DiskState::Enough
                 || self.flushes.is_stuck()
-                || self.is_stopping.load(Ordering::Relaxed);
+                || self.has_announced_stop();
         }
         self.peer(node).is_some_and(|peer| peer.health().is_unfit_to_lead)
     }

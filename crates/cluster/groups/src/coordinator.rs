@@ -115,10 +115,13 @@ impl Coordinator {
         self.node.wait_for_leaders(&shard.into_iter().collect()).await;
     }
 
-    /// Whether this node has become the leader of a shard with groups and cannot serve it yet. No
-    /// node lists those groups in the meantime.
+    /// Whether there may be groups that no node lists: this node has become the leader of their
+    /// shard and cannot serve it yet, or it is stopping and may have closed their shard.
     #[must_use]
-    pub fn is_loading(&self) -> bool {
+    pub fn is_listing_incomplete(&self) -> bool {
+        if self.node.consensus.has_announced_stop() {
+            return true;
+        }
         let image = self.node.image();
         let mut shards =
             image.coordinator_shards.iter().filter_map(|shard| self.node.shards.get(*shard));

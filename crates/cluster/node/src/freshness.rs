@@ -127,7 +127,8 @@ impl Node {
     /// short wait, and the read uses the local image.
     ///
     /// # Errors
-    /// `Unconfirmed` if the metadata is only slow, so that a retry will see those changes.
+    /// `Unconfirmed` if the metadata is only slow or this node is stopping, so that a retry will see
+    /// those changes.
     pub async fn confirm_for_reader(&self, deadline: Deadline) -> Result<(), AccessError> {
         let clock = &self.clock;
         let after = |wait: Duration| deadline.earlier(Deadline::after(clock, wait));
@@ -142,16 +143,24 @@ impl Node {
             let has_controller = self.leader_of(ShardId::METADATA).is_some();
             let give_up_at = if has_controller { confirm_by } else { deadline_without_controller };
             if give_up_at.is_past(clock) {
-                return if is_slow { Err(AccessError::Unconfirmed) } else { Ok(()) };
+                let can_retry = self.can_retry_confirm();
+                return if can_retry { Err(AccessError::Unconfirmed) } else { Ok(()) };
             }
             tokio::time::sleep(INTERVAL_MIN).await;
         }
         Ok(())
     }
 
+    /// After a failed confirmation, whether a client's retry can expect one: the metadata is only
+    /// slow, or this node is stopping and the retry will reach another. The local image must then
+    /// not decide against the request.
+    pub fn can_retry_confirm(&self) -> bool {
+        self.consensus.has_announced_stop() || self.is_confirmation_slow()
+    }
+
     /// Records that a confirmation is late, and returns whether the metadata is only slow, rather
-    /// than unavailable or stuck. The local image must then not decide against a request.
-    pub fn is_confirmation_slow(&self) -> bool {
+    /// than unavailable or stuck.
+    fn is_confirmation_slow(&self) -> bool {
         let controller = self.leader_of(ShardId::METADATA);
         let is_reachable = controller.is_some_and(|node| self.consensus.is_alive(node));
         if !is_reachable || !self.can_commit(ShardId::METADATA) {

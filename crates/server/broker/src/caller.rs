@@ -345,7 +345,7 @@ impl Caller {
         let is_confirmed = self.broker().node.confirm_image(deadline).await;
         let mut rights = self.rights()?;
         rights.known.is_confirmed = is_confirmed;
-        rights.is_behind = !is_confirmed && self.broker().node.is_confirmation_slow();
+        rights.is_behind = !is_confirmed && self.broker().node.can_retry_confirm();
         Ok(rights)
     }
 

@@ -182,7 +182,7 @@ impl Broker {
                     newer_known.as_ref().and_then(|newer| newer.image.topic_by_id(&topic.id));
                 if current_topic.is_none_or(|topic| topic.awaits_approval()) {
                     let is_confirmed = newer_known.as_ref().is_some_and(|newer| newer.is_confirmed);
-                    inspected[index] = if !is_confirmed && self.node.is_confirmation_slow() {
+                    inspected[index] = if !is_confirmed && self.node.can_retry_confirm() {
                         Err(RouteError::NotReady.into())
                     } else {
                         Err(ProduceError::NotApproved(topic.name.clone()))

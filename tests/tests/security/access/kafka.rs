@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
 use quipu_kafka_wire::api::*;
 use quipu_kafka_wire::{ApiKey, KafkaError, Request, RequestHeader, Response};
 use quipu_proto::v1;
@@ -76,7 +77,7 @@ pub(crate) async fn log_in(site: &Site, user: &str, token: &str) -> Result<Kafka
 
 /// A request that would read or change [`TOPIC`] or [`GROUP`], and the code of its denial. Without a
 /// code, the response must omit them. The match is exhaustive, so a new API cannot be forgotten.
-fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
+pub(super) fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
     use KafkaError::{
         ClusterAuthorizationFailed as CLUSTER, GroupAuthorizationFailed as ON_GROUP,
         TopicAuthorizationFailed as ON_TOPIC, TransactionalIdAuthorizationFailed as ON_ID,
@@ -214,11 +215,17 @@ fn attempt(api: ApiKey) -> Option<(Request, Option<KafkaError>)> {
     }
 }
 
-/// Sends a request in the newest version that identifies topics by name.
-async fn send(kafka: &mut KafkaConnection, api: ApiKey, request: &Request) -> Result<i16> {
+/// The newest version that identifies topics by name, and the request's frame in that version.
+pub(super) fn encode(api: ApiKey, request: &Request) -> (i16, Bytes) {
     let version = if api == ApiKey::Fetch { 12 } else { *api.versions().end() };
     let header = RequestHeader { api, version, correlation_id: 0, client_id: None };
-    kafka.write(&request.encode(&header).into_bytes()).await?;
+    (version, request.encode(&header).into_bytes())
+}
+
+/// Sends a request, and returns its version.
+async fn send(kafka: &mut KafkaConnection, api: ApiKey, request: &Request) -> Result<i16> {
+    let (version, frame) = encode(api, request);
+    kafka.write(&frame).await?;
     Ok(version)
 }
 

@@ -337,10 +337,10 @@ impl Caller {
         shards.into_iter()
     }
 
-    /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
+    /// Whether [`Self::list_groups`] may omit groups that no other node lists.
     #[must_use]
-    pub fn is_loading_groups(&self) -> bool {
-        self.groups().is_loading()
+    pub fn is_listing_incomplete(&self) -> bool {
+        self.groups().is_listing_incomplete()
     }
 
     /// Like [`Self::describe_group`], in the terms of Kafka's classic protocol.

@@ -113,7 +113,7 @@ impl Gate {
                 result = jwts.verify(text, address, &newer_directory, broker.clock()).await;
             } else if !is_confirmed
                 && (matches!(result, Err(JwtFailure::UnknownIssuer(_)))
-                    || broker.node.is_confirmation_slow())
+                    || broker.node.can_retry_confirm())
             {
                 return Err(Failure::unconfirmed(why.clone()));
             }

@@ -116,7 +116,11 @@ impl Broker {
             return Err(Isolation::Removed { node });
         }
 
-        let voters = self.voters(image, ShardId::METADATA);
+        let mut voters = self.voters(image, ShardId::METADATA);
+        // A stopping node still responds after it has closed its Raft groups and its connections.
+        if voters.is_empty() {
+            voters.extend(image.nodes.keys());
+        }
         let missing: BTreeSet<NodeId> =
             voters.iter().copied().filter(|voter| !consensus.is_mutual(*voter)).collect();
         if missing.is_empty() || 2 * missing.len() < voters.len() {

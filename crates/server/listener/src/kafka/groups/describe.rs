@@ -22,7 +22,7 @@ pub(in crate::kafka) fn list_groups(
     call: &Call<'_>,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
-    if call.caller.is_loading_groups() {
+    if call.caller.is_listing_incomplete() {
         let error_code = call.record_code(ErrorCode::PartitionNotReady);
         return ListGroupsResponse { error_code, ..Default::default() };
     }

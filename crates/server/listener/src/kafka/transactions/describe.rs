@@ -48,7 +48,7 @@ pub(in crate::kafka) fn list_transactions(
     call: &Call<'_>,
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
-    if call.caller.is_loading_groups() {
+    if call.caller.is_listing_incomplete() {
         let error_code = call.record_code(ErrorCode::PartitionNotReady);
         return ListTransactionsResponse { error_code, ..Default::default() };
     }
