@@ -58,20 +58,6 @@ pub enum GroupError {
         /// What is wrong.
         reason: String,
     },
-    /// An offset commit arrived after a later commit of the same member.
-    #[error(
-        "commit {sequence} of member {member} in epoch {epoch} is not newer than its last accepted \
-         commit: send the current positions with a higher sequence number"
-    )]
-    #[op(StaleCommit, effect = None, member)]
-    StaleCommit {
-        /// The member.
-        member: String,
-        /// The member epoch of the rejected commit.
-        epoch: u64,
-        /// Its sequence number.
-        sequence: u64,
-    },
     /// The change does not fit into one log entry.
     #[error("the group change is {actual} bytes; the limit is {limit}")]
     #[op(RequestTooLarge, effect = None, actual, limit)]

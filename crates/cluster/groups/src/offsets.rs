@@ -1,6 +1,7 @@
 //! Stores and reads the positions (committed offsets) of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use quipu_group_state::{
@@ -10,14 +11,12 @@ use quipu_group_state::{
 use quipu_node::Known;
 use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_runtime::Deadline;
-use quipu_shard::Shard;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
 use crate::classic::{Leadership, check_empty};
 use crate::command::{decode_outcome, encode_command, encode_in_term};
 use crate::lag::{END_TIMEOUT, confirmed_end, reader_lags};
 use crate::membership::member_id;
-use crate::session::CommitOrder;
 use crate::transactions::{self, Participant};
 use crate::{Coordinator, GroupError};
 
@@ -87,7 +86,11 @@ pub struct BeyondEnd {
 impl CommitCommand {
     pub(crate) fn committer(&self) -> Result<Option<Committer>, GroupError> {
         let Some((id, epoch)) = &self.member else { return Ok(None) };
-        Ok(Some(Committer { member: member_id("member_id", id)?, epoch: GroupEpoch::new(*epoch) }))
+        Ok(Some(Committer {
+            member: member_id("member_id", id)?,
+            epoch: GroupEpoch::new(*epoch),
+            sequence: NonZeroU64::new(self.sequence),
+        }))
     }
 }
 
@@ -132,14 +135,6 @@ pub(crate) fn check_positions(
     Ok(offsets.into_iter().collect())
 }
 
-/// Whether the committer is a member of the group, with an epoch that the group has reached.
-fn is_valid_committer(shard: &Shard, name: &GroupName, committer: &Committer) -> bool {
-    shard.groups().read(|groups| {
-        let Some(group) = groups.group(name) else { return false };
-        group.member(&committer.member).is_some() && committer.epoch <= group.epoch()
-    })
-}
-
 impl Coordinator {
     /// Stores all positions in one command. Returns one result per position, in order.
     ///
@@ -162,14 +157,9 @@ impl Coordinator {
             self.check_ends(&offsets, &known, deadline).await?;
         }
 
-        // Track the commit order only for a known member with a valid epoch. The state machine
-        // rejects all other commits anyway. Tracking unknown members would create sessions without
-        // bound, and tracking a future epoch would block the member's valid commits.
-        let is_ordered = command.sequence != 0
-            && member
-                .as_ref()
-                .is_some_and(|committer| is_valid_committer(&shard, &group, committer));
-        let ordered_committer = if is_ordered { member.clone() } else { None };
+        if let Some(committer) = &member {
+            self.sessions.record_commit(&group, &committer.member);
+        }
 
         let is_member = member.is_some();
         let leadership = Leadership::of(&shard);
@@ -187,17 +177,13 @@ impl Coordinator {
 
         quipu_failpoint::hit("broker.commit.propose.before");
         let propose = || shard.change_groups(encoded, deadline);
-        let proposal = match ordered_committer {
-            Some(Committer { member, epoch }) => {
-                let order = CommitOrder { epoch, sequence: command.sequence };
-                let now = self.node.clock.monotonic();
-                self.sessions.commit_in_order(&group, &member, order, now, propose)?
-            }
-            None if is_member => propose(),
-            None => self.classic.update((leadership, &group), |classic| {
+        let proposal = if is_member {
+            propose()
+        } else {
+            self.classic.update((leadership, &group), |classic| {
                 check_empty(&group, classic)?;
                 Ok(propose())
-            })?,
+            })?
         };
 
         let outcome = if quipu_failpoint::is_planted("plant.commit.before-replication") {

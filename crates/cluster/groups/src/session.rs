@@ -7,8 +7,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_group_state::{Group, GroupEpoch, GroupName, Member, MemberId};
 
-use crate::GroupError;
-
 /// How long the coordinator waits for a member to reconnect. After this time, it assumes that the
 /// member's process has exited and reassigns its partitions before the session timeout.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,18 +34,6 @@ pub(crate) struct Session {
     revoked: Option<(GroupEpoch, Duration)>,
     /// Whether the member holds revoked partitions that it may no longer read.
     is_denied: bool,
-    /// The last numbered offset commit that this node accepted from the member.
-    last_commit: Option<CommitOrder>,
-}
-
-/// The rank of an offset commit among the commits of its member.
-///
-/// The epoch is compared first. A new process that reuses a member id starts its sequence again,
-/// but its join increases the epoch, so its commits rank above those of its predecessor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CommitOrder {
-    pub(crate) epoch: GroupEpoch,
-    pub(crate) sequence: u64,
 }
 
 /// The parts of a member's group state that limit its session.
@@ -187,12 +173,11 @@ impl Sessions {
         // Concurrent joins of one member may complete in any order. Keep the newest stream.
         let open_stream = members.get(member).and_then(|known| known.stream);
         if open_stream.is_none_or(|open_stream| Some(open_stream) < session.stream) {
-            // Keep `last_commit`, because a delayed commit can arrive after the member's old stream
-            // has ended. Keep `revoked`, so that a member cannot hold revoked partitions
-            // indefinitely by reconnecting.
-            let Session { last_commit, revoked, is_denied, .. } =
+            // Keep `revoked`, so that a member cannot hold revoked partitions indefinitely by
+            // reconnecting.
+            let Session { revoked, is_denied, .. } =
                 members.get(member).copied().unwrap_or_default();
-            members.insert(member.clone(), Session { last_commit, revoked, is_denied, ..session });
+            members.insert(member.clone(), Session { revoked, is_denied, ..session });
         }
     }
 
@@ -203,36 +188,16 @@ impl Sessions {
         self.open(group, member, Session { last_heartbeat, ..session });
     }
 
-    /// Calls `propose` unless this or a later commit of the member was already accepted. The lock
-    /// is held during the call, so that commits are queued in the order of their checks.
-    ///
-    /// The caller must have checked that the member is in the group, because this creates a session
-    /// for the member if it has none.
-    pub(crate) fn commit_in_order<T>(
-        &self,
-        group: &GroupName,
-        member: &MemberId,
-        order: CommitOrder,
-        now: Duration,
-        propose: impl FnOnce() -> T,
-    ) -> Result<T, GroupError> {
+    /// Records a commit. It shows that the member is alive, even if its stream still waits for the
+    /// previous coordinator.
+    pub(crate) fn record_commit(&self, group: &GroupName, member: &MemberId) {
         let mut groups = self.lock();
-        let members = groups.entry(group.clone()).or_default();
-        let fresh = Session { last_heartbeat: now, ..Session::default() };
-        let session = members.entry(member.clone()).or_insert(fresh);
-
-        if session.last_commit.is_some_and(|last| order <= last) {
-            let epoch = order.epoch.get();
-            let sequence = order.sequence;
-            return Err(GroupError::StaleCommit { member: member.to_string(), epoch, sequence });
-        }
-
-        session.last_commit = Some(order);
-        if !session.has_connected {
-            // The member is alive, and may still be waiting for the previous coordinator.
+        let session = groups.get_mut(group).and_then(|members| members.get_mut(member));
+        if let Some(session) = session
+            && !session.has_connected
+        {
             session.disconnected_at = None;
         }
-        Ok(propose())
     }
 
     /// Records a heartbeat on a stream. Returns false if another stream took over or the session no
@@ -502,7 +467,7 @@ mod tests {
         assert!(review(0).is_empty() && review(15).is_empty(), "no member has found this node");
         sessions.open(&group, &other, session(16, 1));
         assert!(review(16).is_empty() && review(21).is_empty());
-        assert!(commits(&sessions, 1, 1));
+        sessions.record_commit(&group, &member);
         assert!(review(22).is_empty() && review(27).is_empty(), "a commit restarts the wait");
         assert_eq!(review(28), [(member.clone(), Overdue::Gone)]);
     }
@@ -559,39 +524,6 @@ mod tests {
         assert!(sessions.get(&group, &member).is_some(), "the member has sent a heartbeat since");
         sessions.remove_silent(&group, &member, at(93));
         assert_eq!(sessions.get(&group, &member), None);
-    }
-
-    /// Whether a commit is proposed.
-    fn commits(sessions: &Sessions, epoch: u64, sequence: u64) -> bool {
-        let (group, member) = names();
-        let order = CommitOrder { epoch: GroupEpoch::new(epoch), sequence };
-        let mut is_proposed = false;
-        let result = sessions.commit_in_order(&group, &member, order, at(0), || is_proposed = true);
-        assert_eq!(result.is_ok(), is_proposed);
-        is_proposed
-    }
-
-    /// A commit that timed out in the client would otherwise move the position back.
-    #[test]
-    fn a_commit_that_arrives_after_a_later_one_of_its_member_is_rejected() {
-        let (group, member) = names();
-        let sessions = Sessions::default();
-        assert!(commits(&sessions, 3, 2), "the member has no session on this node yet");
-        assert!(!commits(&sessions, 3, 1));
-        assert!(!commits(&sessions, 3, 2), "a duplicate");
-        sessions.open(&group, &member, session(0, 1));
-        sessions.review(&group, std::iter::once((member, limits(None))), at(1), Timers::Restart);
-        assert!(!commits(&sessions, 3, 1), "a new stream does not reset the order");
-        assert!(commits(&sessions, 3, 5), "gaps are allowed");
-    }
-
-    #[test]
-    fn a_process_that_reuses_a_member_id_starts_its_sequence_again() {
-        let sessions = Sessions::default();
-        assert!(commits(&sessions, 3, 500));
-        assert!(commits(&sessions, 4, 1), "its join increased the epoch");
-        assert!(!commits(&sessions, 3, 501), "a delayed commit of its predecessor");
-        assert!(commits(&sessions, 4, 2));
     }
 
     #[test]

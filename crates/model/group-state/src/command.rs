@@ -1,6 +1,7 @@
 //! The commands on consumer groups, and their replicated encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use quipu_types::transaction::{ParticipantCommand, TransactionKey};
@@ -260,6 +261,10 @@ pub struct Committer {
     pub member: MemberId,
     /// The last epoch that the member received.
     pub epoch: GroupEpoch,
+    /// The number of this attempt among the member's commits. Without one, the order of its commits
+    /// is not checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<NonZeroU64>,
 }
 
 /// A position to store.

@@ -1,6 +1,7 @@
 //! A member of a group.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 
 use quipu_types::{TopicId, TopicName};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,10 @@ pub struct Member {
     pub(crate) is_away: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     kafka: Option<KafkaSubscription>,
+    /// The epoch and the sequence of its last numbered commit. A new join starts without one,
+    /// because the commits of the earlier membership are too old for any partition that it gets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) last_commit: Option<(GroupEpoch, NonZeroU64)>,
 }
 
 /// The user in a member's `user@host`. It is empty without a login.
@@ -51,6 +56,7 @@ impl Member {
             joined,
             is_away: false,
             kafka: join.kafka,
+            last_commit: None,
         }
     }
 

@@ -75,6 +75,20 @@ pub enum Refusal {
         /// The last epoch that the member received.
         epoch: GroupEpoch,
     },
+    /// A commit arrived after a later commit of the same member.
+    #[error(
+        "commit {sequence} of member {member} in epoch {epoch} is not newer than its last accepted \
+         commit: send the current positions with a higher sequence number"
+    )]
+    #[op(StaleCommit, member)]
+    StaleCommit {
+        /// The member.
+        member: String,
+        /// The member epoch of the rejected commit.
+        epoch: GroupEpoch,
+        /// Its sequence number.
+        sequence: u64,
+    },
     /// The leave refers to an earlier membership, and the member has rejoined since.
     #[error(
         "member {member} joined again with epoch {current}: the membership to be ended, which \

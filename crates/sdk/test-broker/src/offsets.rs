@@ -16,8 +16,7 @@ use crate::refusal::{Refusal, Result};
 use crate::state::State;
 use crate::topics::{NODE, SHARD, id_bytes, parse_partition};
 
-/// Commits the positions of a group. It ignores the request's `sequence`, with which a node detects
-/// delayed requests, because no request can be delayed on its way to this broker.
+/// Commits the positions of a group.
 pub(crate) fn commit(
     state: &mut State,
     request: v1::CommitOffsetsRequest,
@@ -35,7 +34,8 @@ pub(crate) fn commit(
         None
     } else {
         let epoch = GroupEpoch::new(request.epoch);
-        Some(Committer { member: member_id(&request.member_id)?, epoch })
+        let sequence = request.sequence.try_into().ok();
+        Some(Committer { member: member_id(&request.member_id)?, epoch, sequence })
     };
 
     let command = match member {

@@ -114,7 +114,7 @@ fn group_command(rng: &mut Rng) -> GroupCommand {
         0..3 => GroupCommand::Commit { group, member: None, offsets: offsets(rng) },
         3 => {
             let epoch = GroupEpoch::new(rng.below(6));
-            let member = Some(Committer { member: member(rng), epoch });
+            let member = Some(Committer { member: member(rng), epoch, sequence: None });
             GroupCommand::Commit { group, member, offsets: offsets(rng) }
         }
         4 => GroupCommand::Reset { group, offsets: offsets(rng), fence: one_in(rng, 2) },

@@ -81,7 +81,7 @@ impl Coordinator {
             let member = kafka_member(group, &ids.member, ids.instance.as_deref())?;
             // No partition is owned in epoch 0.
             let epoch = GroupEpoch::new(u64::try_from(epoch).unwrap_or(0));
-            Ok(Some(Committer { member: member.id().clone(), epoch }))
+            Ok(Some(Committer { member: member.id().clone(), epoch, sequence: None }))
         })
     }
 

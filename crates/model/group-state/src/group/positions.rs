@@ -47,6 +47,10 @@ impl Group {
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> Result<Outcome, Refusal> {
         self.check_committer(name, member)?;
+        if let Some(committer) = member {
+            self.record_commit_order(committer)?;
+        }
+
         let mut changed = PositionChanges::new();
         if member.is_none() {
             changed = self.position_changes(name.as_str(), &offsets);
@@ -67,13 +71,30 @@ impl Group {
         Ok(Outcome::Committed { refused, changed })
     }
 
+    /// Rejects a numbered commit that is not newer than the member's last one. A commit that has
+    /// timed out in the client would otherwise move the positions back when it arrives.
+    fn record_commit_order(&mut self, committer: &Committer) -> Result<(), Refusal> {
+        let Committer { member: id, epoch, sequence } = committer;
+        let (Some(member), Some(sequence)) = (self.members.get_mut(id), *sequence) else {
+            return Ok(());
+        };
+
+        let order = (*epoch, sequence);
+        if member.last_commit.is_some_and(|last| order <= last) {
+            let sequence = sequence.get();
+            return Err(Refusal::StaleCommit { member: id.to_string(), epoch: *epoch, sequence });
+        }
+        member.last_commit = Some(order);
+        Ok(())
+    }
+
     /// Returns whether the commit of a partition that the member does not own is accepted.
     ///
     /// Kafka accepts it, and applications rely on that. Here it never moves a position back: it then
     /// counts as a commit that the owner has already overwritten.
     fn commit_late(
         &mut self,
-        Committer { member, epoch }: &Committer,
+        Committer { member, epoch, .. }: &Committer,
         partition: PartitionId,
         position: NewOffset,
         now: TimestampMs,
@@ -119,7 +140,7 @@ impl Group {
         name: &GroupName,
         member: Option<&Committer>,
     ) -> Result<(), Refusal> {
-        let Some(Committer { member, epoch }) = member else { return self.check_empty(name) };
+        let Some(Committer { member, epoch, .. }) = member else { return self.check_empty(name) };
         let is_unfenced = quipu_failpoint::is_planted("plant.commit.unfenced");
         if !self.members.contains_key(member) && !is_unfenced {
             return Err(Refusal::UnknownMember { group: name.clone(), member: member.to_string() });
@@ -141,7 +162,7 @@ impl Group {
         partition: PartitionId,
         member: Option<&Committer>,
     ) -> Result<(), Refusal> {
-        let Some(Committer { member, epoch }) = member else { return Ok(()) };
+        let Some(Committer { member, epoch, .. }) = member else { return Ok(()) };
         let is_owner = self
             .owners
             .get(&partition)

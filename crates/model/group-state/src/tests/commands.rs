@@ -221,7 +221,8 @@ fn commit(random: &mut Random, group: GroupName, now: &ModelGroup) -> Command {
         chosen.insert(partition(random));
     }
     let offsets = chosen.into_iter().map(|id| (id, new_offset(random))).collect();
-    Command::Commit { group, member: Some(Committer { member, epoch }), offsets }
+    let sequence = random.below(4).try_into().ok();
+    Command::Commit { group, member: Some(Committer { member, epoch, sequence }), offsets }
 }
 
 /// Confirms all, some or none of a member's partitions, and sometimes ones that it does not own.

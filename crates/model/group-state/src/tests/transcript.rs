@@ -7,7 +7,7 @@
 //! - `update [^IMAGE] [+MEMBER[@INSTANCE][!REPLACED]=TOPIC,…]
 //!   [-MEMBER[:expired|:stuck|:away][@JOINED]] [MEMBER=TOPIC,…] TOPIC*PARTITIONS …`
 //! - `confirm MEMBER@EPOCH TOPIC/INDEX …`: the member holds these partitions
-//! - `commit MEMBER@EPOCH|nobody TOPIC/INDEX=OFFSET …`
+//! - `commit MEMBER@EPOCH[#SEQUENCE]|nobody TOPIC/INDEX=OFFSET …`
 //! - `reset [fence] TOPIC/INDEX=OFFSET …`, `delete`, `sweep MS TOPIC …`
 //! - `#…`: a comment
 //!
@@ -190,8 +190,10 @@ fn command(line: &str) -> Command {
         "update" => update(&words[1..]),
         "confirm" => confirm(&words[1..]),
         "commit" => {
-            let committer = (words[1] != "nobody").then(|| at_epoch(words[1]));
-            let member = committer.map(|(member, epoch)| Committer { member, epoch });
+            let (sender, sequence) = words[1].split_once('#').unwrap_or((words[1], "0"));
+            let sequence = sequence.parse().ok();
+            let committer = (sender != "nobody").then(|| at_epoch(sender));
+            let member = committer.map(|(member, epoch)| Committer { member, epoch, sequence });
             Command::Commit { group, member, offsets: offsets(&words[2..]) }
         }
         "reset" => {

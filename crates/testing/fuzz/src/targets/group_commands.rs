@@ -169,7 +169,7 @@ pub(super) fn join(id: &str, partitions: u32) -> Command {
 
 /// A command in which a member commits a position.
 pub(super) fn commit(id: &str, offset: u64) -> Command {
-    let member = Some(Committer { member: member(id), epoch: GroupEpoch::new(1) });
+    let member = Some(Committer { member: member(id), epoch: GroupEpoch::new(1), sequence: None });
     Command::Commit { group: group(), member, offsets: vec![position(offset)] }
 }
 

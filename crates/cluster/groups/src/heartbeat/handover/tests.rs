@@ -125,7 +125,8 @@ impl Bench {
     }
 
     fn commits_as(&mut self, member: &str, epoch: u64, offset: u64) -> bool {
-        let member = Some(Committer { member: id(member), epoch: GroupEpoch::new(epoch) });
+        let member =
+            Some(Committer { member: id(member), epoch: GroupEpoch::new(epoch), sequence: None });
         let leader_epoch = LeaderEpoch::new(-1);
         let offset =
             NewOffset { offset: Offset::new(offset), leader_epoch, metadata: String::new() };

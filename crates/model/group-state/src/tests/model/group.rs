@@ -20,6 +20,8 @@ pub(crate) struct ModelMember {
     pub(crate) is_away: bool,
     pub(crate) reads: BTreeSet<TopicId>,
     selectors: BTreeSet<Selector>,
+    /// The epoch and the sequence of each numbered commit that was accepted.
+    commits: Vec<(GroupEpoch, u64)>,
 }
 
 /// One entry of a subscription.
@@ -146,7 +148,7 @@ impl ModelGroup {
             let (instance, reads) = (join.instance.clone(), join.resolved.iter().copied());
             let (joined, reads) = (self.epoch, reads.collect());
             let selectors = selectors(&join.topics, &join.patterns);
-            let member = ModelMember { instance, joined, is_away: false, reads, selectors };
+            let member = ModelMember { instance, joined, reads, selectors, ..<_>::default() };
             self.members.insert(join.member.clone(), member);
         }
         for one in *subscriptions {
@@ -310,7 +312,7 @@ impl ModelGroup {
         committer: &Committer,
         offsets: &[(PartitionId, NewOffset)],
     ) -> Result<Outcome, Refusal> {
-        let Committer { member, epoch } = committer.clone();
+        let Committer { member, epoch, sequence } = committer.clone();
         if !self.members.contains_key(&member) {
             let member = member.to_string();
             return Err(Refusal::UnknownMember { group: group.clone(), member });
@@ -318,6 +320,13 @@ impl ModelGroup {
         if epoch.get() > self.epoch {
             let current = GroupEpoch::new(self.epoch);
             return Err(Refusal::FutureEpoch { member, given: epoch, current });
+        }
+        if let Some(sequence) = sequence.map(u64::from) {
+            let commits = &mut self.members.get_mut(&member).unwrap().commits;
+            if commits.iter().any(|earlier| *earlier >= (epoch, sequence)) {
+                return Err(Refusal::StaleCommit { member: member.to_string(), epoch, sequence });
+            }
+            commits.push((epoch, sequence));
         }
         let mut refused = BTreeMap::new();
         for (partition, new) in offsets {
