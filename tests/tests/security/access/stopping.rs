@@ -76,7 +76,7 @@ async fn responses_during_stop(site: &mut Site, token: &str) -> Result<Vec<Respo
     };
     let (status, responses) = tokio::try_join!(node.terminate(WAIT), responding)?;
     ensure!(status.success(), "{status}");
-    Ok(responses.into_iter().flatten().collect())
+    responses.into_iter().filter_map(Result::transpose).collect()
 }
 
 async fn groups_have_stopped(log: &Path, earlier_bytes: usize) -> Result<()> {
@@ -105,9 +105,16 @@ impl Unfinished {
         Ok(Self { kafka, api, version })
     }
 
-    async fn finish(mut self) -> Result<Response> {
-        self.kafka.write(&[0]).await?;
-        let frame = self.kafka.read_frame().await?;
-        Ok(Response::decode(self.api, self.version, frame.into())?.1)
+    /// Returns `None` if the node has closed the connection.
+    async fn finish(mut self) -> Result<Option<Response>> {
+        let exchange = async {
+            self.kafka.write(&[0]).await?;
+            self.kafka.read_frame().await
+        };
+        let frame = match exchange.await {
+            Err(error) if error.is::<std::io::Error>() => return Ok(None),
+            frame => frame?,
+        };
+        Ok(Some(Response::decode(self.api, self.version, frame.into())?.1))
     }
 }
