@@ -8,6 +8,7 @@ mod disk_guard;
 mod durability;
 mod full_disk;
 mod golden;
+pub(crate) mod journal_files;
 mod power_loss;
 mod restarts;
 mod restore;

@@ -5,7 +5,7 @@ mod config;
 mod directory;
 mod flags;
 mod foreign;
-pub(crate) mod journal;
+mod journal;
 pub(crate) mod node;
 mod quipu;
 mod settings;

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{TOPIC, WAIT, counts, data, publish, recover, said, started, started_with};
 use crate::cli::operator::Operator;
-use crate::storage::bad_start::journal::{HEADER_BYTES, flip, newest, used_bytes};
+use crate::storage::journal_files::{HEADER_BYTES, flip, newest, used_bytes};
 
 /// The first bytes of an entry's frame (`docs/formats/journal.md`).
 const ENTRY: &[u8] = b"QJF\xB1\x02";

@@ -1,9 +1,8 @@
 //! Journals with missing or modified bytes. A torn tail is truncated, but earlier damage is not.
 
 use std::fs::File;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
@@ -12,13 +11,9 @@ use quipu_testkit::replicas;
 use crate::storage::bad_start::node::{
     TOPIC, cluster, gives_up, holds, is_refused, others_live, publish, recover,
 };
+use crate::storage::journal_files::{HEADER_BYTES, flip, frames, newest, used_bytes};
 
 const RECORDS: usize = 400;
-
-// The layout of a frame (`docs/formats/journal.md`).
-pub(crate) const HEADER_BYTES: usize = 64;
-const FILE_NUMBER: Range<usize> = 8..16;
-const PAYLOAD_BYTES: Range<usize> = 36..40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_the_middle_is_refused_and_a_torn_tail_is_cut() -> Result<()> {
@@ -131,34 +126,6 @@ async fn a_node_that_lost_its_newest_journal_file_does_not_start() -> Result<()>
     holds(&client, 40).await
 }
 
-/// Returns the journal file that was being written: the newest file whose first frame carries that
-/// file's number. A newer file may exist that was recycled from a purged file, but its frames carry
-/// a different number.
-pub(crate) fn newest(data: &Path) -> Result<PathBuf> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(data.join("journal"))? {
-        files.push(entry?.path());
-    }
-    files.retain(|path| path.extension().is_some_and(|ending| ending == "journal"));
-    files.sort();
-    let is_written = |path: &PathBuf| {
-        let number = path.file_stem().and_then(|name| name.to_str()?.parse::<u64>().ok());
-        let mut named = [0; 8];
-        let read = File::open(path).and_then(|file| file.read_exact_at(&mut named, 8));
-        read.is_ok() && number == Some(u64::from_le_bytes(named))
-    };
-    files.into_iter().rev().find(is_written).context("no journal file with frames")
-}
-
-/// The length up to the last non-zero byte. Journal files are filled with zeros before use.
-pub(crate) fn used_bytes(file: &Path) -> Result<u64> {
-    let bytes = std::fs::read(file)?;
-    // Most of the file is empty, and comparing whole pages is much faster in a debug build.
-    let pages = bytes.chunks(4096).rposition(|page| page != [0; 4096]).map_or(0, |page| page + 1);
-    let last = bytes[..bytes.len().min(pages * 4096)].iter().rposition(|byte| *byte != 0);
-    Ok(last.map_or(0, |at| u64::try_from(at + 1).unwrap_or(u64::MAX)))
-}
-
 /// Finds the next byte that belongs to a record. Damage elsewhere could go unnoticed, because the
 /// padding between frames is never read.
 fn within_a_record(file: &Path, at: u64) -> Result<u64> {
@@ -168,25 +135,11 @@ fn within_a_record(file: &Path, at: u64) -> Result<u64> {
     Ok(u64::try_from(at + found.context("no record follows the position")?)?)
 }
 
-pub(crate) fn flip(file: &Path, at: u64) -> Result<()> {
-    let file = File::options().read(true).write(true).open(file)?;
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at)?;
-    byte[0] ^= 0x10;
-    file.write_all_at(&byte, at)?;
-    Ok(())
-}
-
 /// Writes `tail` where the next frame would start. The last frame stays intact, because after a kill
 /// it can be an acknowledged entry.
 fn append(file: &Path, tail: &[u8]) -> Result<()> {
-    let bytes = std::fs::read(file)?;
-    let mut end = 0;
-    while bytes[end..][FILE_NUMBER] == bytes[FILE_NUMBER] {
-        let payload_bytes = u32::from_le_bytes(bytes[end..][PAYLOAD_BYTES].try_into()?);
-        end += HEADER_BYTES + usize::try_from(payload_bytes)?.next_multiple_of(8);
-    }
-    File::options().write(true).open(file)?.write_all_at(tail, u64::try_from(end)?)?;
+    let end = frames(file)?.last().context("the file has no frame")?.end;
+    File::options().write(true).open(file)?.write_all_at(tail, end)?;
     Ok(())
 }
 
