@@ -143,6 +143,9 @@ async fn a_node_may_stop_only_while_the_majority_can_do_without_it() -> Result<(
     // does not wait.
     let ended = drain(&mut cluster, 3, &HOOK).await?.good()?;
     ensure!(ended.stderr.contains("no majority"), "{ended:?}");
+    // From elsewhere, one isolated node does not prove that the majority is lost.
+    let ended = operator.run(&[&check[..5], &["--timeout=1s"]].concat()).await?;
+    ensure!(ended.code == Some(5) && ended.stderr.contains("gave up after 1 s"), "{ended:?}");
     // No node responds at this address.
     let address = cluster.node(3).client_address();
     cluster.node(3).kill()?;

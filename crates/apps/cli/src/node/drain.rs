@@ -37,8 +37,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause between two lookups of a host of `--while-resolves`.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(2);
-/// How long the queried node must be cut off from the majority before `--wait-until-safe` takes the
-/// majority for lost. It is also the timeout of each request.
+/// How long the responding nodes must be cut off from the majority before the majority counts as
+/// lost. It is also the timeout of each request.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the leaderships to move. It is longer than any `cluster.dns-cache-time`.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(180);
@@ -182,9 +182,11 @@ impl Drain<'_> {
                 }
                 _ => format!("{error:#}"),
             };
-            if is_needed && !args.wait_until_safe {
+            let asks_again = (is_transient && args.wait_until_safe)
+                || (error.is::<NoMajority>() && args.if_reachable);
+            if is_needed && !asks_again {
                 anyhow::bail!("{why}\nwait with --wait-until-safe, or accept that with --force");
-            } else if !(is_transient && args.wait_until_safe) {
+            } else if !asks_again {
                 return Err(error);
             }
 
@@ -233,8 +235,10 @@ impl Drain<'_> {
             return Some(reason);
         }
 
+        // A stopping node is isolated too, and another node will respond once it has stopped.
+        let trusts_first_response = local && !wait_until_safe;
         let is_majority_lost = cluster.is_isolated
-            && (!wait_until_safe || majority_seen_at.elapsed() > MAJORITY_TIMEOUT);
+            && (trusts_first_response || majority_seen_at.elapsed() > MAJORITY_TIMEOUT);
         if is_majority_lost && (local || if_reachable) {
             return Some(NoMajority.to_string());
         }
