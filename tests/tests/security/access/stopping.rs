@@ -44,6 +44,7 @@ async fn a_stopping_node_omits_no_node_or_group_and_denies_nothing_for_good() ->
     bail!("the node did not respond to Metadata during any of its stops")
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "only these responses list nodes or groups")]
 fn is_harmless(response: &Response) -> bool {
     let is_complete = match response {
         // A client that knew only the stopping node would never find the others.
