@@ -1,6 +1,7 @@
 //! The same tests for a topic whose replicas were each compacted independently.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, Codec, End, NewRecord, NewTopic, NodeId, ShardId};
@@ -117,11 +118,19 @@ async fn repaired(cluster: &Cluster, node: u64) -> Result<f64> {
     Ok(line.map_or(Ok(0.0), |value| value.trim().parse())?)
 }
 
-/// Corrupts segments of a node while it is down.
-fn rots(cluster: &mut Cluster, node: u64, places: &[usize]) -> Result<()> {
-    cluster.node(node).kill()?;
+/// Fails unless every segment that [`start`] wrote has a file.
+fn all_segments(cluster: &Cluster, node: u64) -> Result<Vec<PathBuf>> {
     let files = segments(cluster, node)?;
     ensure!(files.len() > 3, "too few segments: {files:?}");
+    Ok(files)
+}
+
+/// Corrupts segments of a node while it is down.
+async fn rots(cluster: &mut Cluster, node: u64, places: &[usize]) -> Result<()> {
+    // The last segment is in the write buffer until the next checkpoint, also after a restart.
+    until("the last segment's file", WAIT, async || all_segments(cluster, node)).await?;
+    cluster.node(node).kill()?;
+    let files = all_segments(cluster, node)?;
     for place in places {
         rot(&files[*place], *place)?;
     }
@@ -147,7 +156,7 @@ async fn a_compacted_log_is_repaired_and_no_deleted_key_reappears() -> Result<()
     // First repair a compacted replica from the replica that was never compacted. Then repair the
     // uncompacted replica from the compacted ones.
     for (damaged, away, places) in [(1, Some(2), &[0, 2][..]), (KEEPS_ALL, None, &[1][..])] {
-        rots(&mut cluster, damaged, places)?;
+        rots(&mut cluster, damaged, places).await?;
         if let Some(away) = away {
             cluster.node(away).kill()?;
         }
@@ -173,9 +182,7 @@ async fn a_compacted_log_is_repaired_and_no_deleted_key_reappears() -> Result<()
 async fn a_crash_while_a_compacted_log_is_repaired_loses_nothing() -> Result<()> {
     let (mut cluster, client, mut orders) = start().await?;
     until("compaction", WAIT, async || {
-        let files = segments(&cluster, 1)?;
-        // The last segment is in the write buffer until the next checkpoint.
-        ensure!(files.len() > 3, "too few segments: {files:?}");
+        let files = all_segments(&cluster, 1)?;
         ensure!(std::fs::metadata(&files[0])?.len() < 200 << 10, "the segment has not shrunk");
         Ok(())
     })
@@ -187,7 +194,7 @@ async fn a_crash_while_a_compacted_log_is_repaired_loses_nothing() -> Result<()>
         "segment.replace.renamed=crash",
     ];
     for (round, point) in (20..).zip(points) {
-        rots(&mut cluster, 1, &[0, 1])?;
+        rots(&mut cluster, 1, &[0, 1]).await?;
         cluster.node(1).arm(point);
         cluster.node(1).start()?;
         cluster.node(1).wait_exit(WAIT).await.context(point)?;
