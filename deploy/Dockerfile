@@ -8,7 +8,7 @@
 # That node has no TLS and no logins. The default command, `serve`, needs settings and, to listen
 # beyond loopback, certificates: see compose/cluster.yaml.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 # RocksDB's bindings are generated with libclang; the allocator is built with make. The versions are Debian's.
 # hadolint ignore=DL3008
 RUN apt-get update \

@@ -84,7 +84,7 @@ def check_dockerfile(context: Context) -> None:
         ('CMD ["serve"]', 'CMD ["server"]', "has no verb 'server'"),
         ('CMD ["serve"]', 'CMD ["serve", "--conf=x"]', "has no flag --conf"),
         ("FROM scratch", "FROM debian:bookworm", "begins with debian:bookworm"),
-        ("rust:1.95", "rust:1.70", "builds with rust:1.70"),
+        ("rust:1.100", "rust:1.70", "builds with rust:1.70"),
         ("--locked", "", "without --locked"),
         ("--bin quipu", "--bin quipu --features failpoints", "with other features than otel"),
         ("libclang-dev", "clang", "needs libclang-dev"),

@@ -30,7 +30,7 @@ async fn charge(task: Task<Month>) -> Result<String, Nack> {
 async fn renew(task: Task<Month>, State(flow): State<Flow>) -> Result<(), Nack> {
     let receipt: String = task.output("charge")?;
     let paid: Timestamp = task.input.due.parse()?;
-    let due = paid.to_zoned(TimeZone::UTC).checked_add(1.month())?;
+    let due = paid.to_zoned_datetime(TimeZone::UTC).checked_add(1.month())?;
 
     let key = format!("{}.{}", task.input.customer, due.date());
     let next = Month { due: due.timestamp().to_string(), ..task.input };

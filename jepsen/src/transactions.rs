@@ -3,7 +3,6 @@
 
 mod copier;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -43,7 +42,7 @@ pub(crate) async fn create(client: &Client) -> Result<()> {
 /// The running copiers and a reader. Dropping this value stops them.
 #[derive(Debug)]
 pub(crate) struct Transactions {
-    tasks: JoinSet<Infallible>,
+    tasks: JoinSet<!>,
     servers: Servers,
     session: Session,
 }
@@ -131,7 +130,7 @@ fn places() -> impl Iterator<Item = Place> {
 
 /// Follows all partitions. It sometimes rereads one, whose records may have reached the leader in a
 /// snapshot or a move since.
-async fn read(mut kafka: Kafka, session: Session) -> Infallible {
+async fn read(mut kafka: Kafka, session: Session) -> ! {
     let mut rng = Rng::from_entropy();
     loop {
         for place in places() {

@@ -4,6 +4,9 @@
 use std::env::var_os;
 use std::path::Path;
 
+// These dependencies only select features; see Cargo.toml.
+use {bitflags as _, either as _, regex as _};
+
 fn main() {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");

@@ -1,7 +1,5 @@
 //! A transactional producer, and the fault that delays its requests into its next transaction.
 
-use std::convert::Infallible;
-
 use anyhow::{Context, Result, ensure};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -55,7 +53,7 @@ impl Copier {
 
     /// Runs transactions, and raises the epoch after each failure, as real clients do. Otherwise a
     /// batch that it has abandoned could join its next transaction.
-    pub(super) async fn run(mut self) -> Infallible {
+    pub(super) async fn run(mut self) -> ! {
         loop {
             let Err(error) = self.run_epoch().await;
             note(&self.session, Note::Said { text: format!("{error:#}") });
@@ -63,7 +61,7 @@ impl Copier {
         }
     }
 
-    async fn run_epoch(&mut self) -> Result<Infallible> {
+    async fn run_epoch(&mut self) -> Result<!> {
         self.init(true).await?;
         loop {
             self.copy().await?;

@@ -4,7 +4,6 @@
 //! while it retries a fetch, so it sometimes commits after its session has expired.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -78,7 +77,7 @@ impl KafkaMember {
         }
     }
 
-    async fn take_part(&mut self) -> Result<Infallible> {
+    async fn take_part(&mut self) -> Result<!> {
         sleep(PACE).await;
         self.join().await?;
         loop {

@@ -304,7 +304,6 @@ fn progress_bar(count: u64) -> ProgressBar {
     ProgressBar::new(count).with_style(style)
 }
 
-#[expect(clippy::print_stdout, reason = "the demonstration prints to the terminal")]
 fn say(text: &str) {
     println!("{text}");
 }

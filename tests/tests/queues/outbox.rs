@@ -111,7 +111,6 @@ impl Program {
 }
 
 impl Drop for Program {
-    #[expect(clippy::print_stderr, reason = "the test harness shows it only for a failed test")]
     fn drop(&mut self) {
         eprintln!("{}", self.output().unwrap_or_else(|error| error.to_string()));
     }

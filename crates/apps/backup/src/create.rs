@@ -9,7 +9,6 @@ mod source;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -379,7 +378,7 @@ fn object_names(manifest: &Manifest) -> BTreeSet<String> {
     manifest.objects().map(|(_, id, object)| object.name(id)).collect()
 }
 
-async fn periodically<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<Infallible> {
+async fn periodically<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<!> {
     loop {
         tokio::time::sleep(INTERVAL).await;
         step().await?;

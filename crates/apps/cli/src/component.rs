@@ -4,7 +4,6 @@
 mod metrics;
 mod status;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,7 +121,7 @@ impl<'a> Component<'a> {
         }
     }
 
-    async fn report(&self) -> Infallible {
+    async fn report(&self) -> ! {
         loop {
             self.status.send_modify(Status::refresh);
             metrics::report(self.service, &self.status.borrow());

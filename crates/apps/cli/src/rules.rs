@@ -1,6 +1,5 @@
 //! `quipu rules`.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -115,7 +114,7 @@ fn in_file(path: &Path, error: &InvalidRules) -> String {
 }
 
 /// Applies each change of the file.
-async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Infallible {
+async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> ! {
     let mut content = wait_for_change(path, &first).await;
     loop {
         let apply = async {

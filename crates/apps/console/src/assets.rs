@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 /// The name, the media type and the content of each file.
 const FILES: [(&str, &str, &[u8]); 6] = [
@@ -43,13 +43,13 @@ pub(crate) fn respond(path: &str) -> Response {
     ([(CONTENT_TYPE, media_type), (CACHE_CONTROL, cache)], bytes).into_response()
 }
 
-pub(crate) fn icon(name: &str) -> Markup {
+pub(crate) fn icon(name: &str) -> Html {
     let shapes = include_str!("../assets/icons.txt")
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     html! {
         svg.icon viewBox="0 0 24 24" aria-hidden="true" {
-            (PreEscaped(shapes.expect("the icon is in icons.txt")))
+            (Html::from_already_escaped_const(shapes.expect("the icon is in icons.txt")))
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The cluster's name, which keeps production from being mistaken for staging.
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 /// The cluster's name in its colour.
 #[derive(Clone)]
@@ -10,8 +10,8 @@ pub struct Badge {
     pub color: &'static str,
 }
 
-impl Render for Badge {
-    fn render(&self) -> Markup {
-        html! { span.cluster data-tip={ "Cluster " (self.name) } { (self.name) } }
+impl ToHtml for Badge {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! { span.cluster data-tip={ "Cluster " (self.name) } { (self.name) } });
     }
 }

@@ -17,7 +17,7 @@ pub(crate) mod topics;
 pub(crate) mod transactions;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 
 use crate::parts::{self, Tone};
@@ -28,18 +28,18 @@ use crate::viewer::{Page, Refresh, Reply, Viewer};
 enum Outcome {
     /// A description of what would happen, and the label of the button that confirms it. Without a
     /// label there is no button, because the change cannot be made.
-    Preview(Markup, Option<String>),
+    Preview(Html, Option<String>),
     /// Work in progress. The script submits the form again with this step.
-    Working(Markup, &'static str),
+    Working(Html, &'static str),
     /// What has happened, and the page that shows it. The default is the current page.
-    Done(Markup, Option<Url>),
+    Done(Html, Option<Url>),
     /// Like `Done`, but a part of the work is left.
-    PartlyDone(Markup, Url),
+    PartlyDone(Html, Url),
 }
 
 impl Outcome {
-    fn done(text: impl maud::Render, url: Option<Url>) -> Self {
-        Self::Done(text.render(), url)
+    fn done(text: impl maud::ToHtml, url: Option<Url>) -> Self {
+        Self::Done(text.to_html(), url)
     }
 }
 
@@ -47,12 +47,12 @@ struct Change<'v> {
     viewer: &'v Viewer,
     title: String,
     /// `None` if the change needs no input, and starts with its preview.
-    fields: Option<Markup>,
+    fields: Option<Html>,
     is_destructive: bool,
 }
 
 impl<'v> Change<'v> {
-    fn new(viewer: &'v Viewer, title: impl Into<String>, fields: Option<Markup>) -> Self {
+    fn new(viewer: &'v Viewer, title: impl Into<String>, fields: Option<Html>) -> Self {
         Self { viewer, title: title.into(), fields, is_destructive: false }
     }
 
@@ -155,7 +155,7 @@ impl<'v> Change<'v> {
     }
 }
 
-fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
+fn input(label: &str, name: &str, value: &str, example: &str) -> Html {
     html! {
         label {
             (label)
@@ -164,7 +164,7 @@ fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
     }
 }
 
-fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Markup {
+fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Html {
     // A browser drops a line break directly after `<textarea>`. Add one, so that a leading line
     // break of `value` survives.
     html! {
@@ -178,7 +178,7 @@ fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Marku
 }
 
 /// A list of values. Its first entry has the label `unset`, and submits the empty text.
-fn choice(viewer: &Viewer, label: &str, name: &str, unset: &str, values: &[&str]) -> Markup {
+fn choice(viewer: &Viewer, label: &str, name: &str, unset: &str, values: &[&str]) -> Html {
     // A link may have another spelling. The form must submit the value that was previewed.
     let chosen = viewer.text(name);
     let is_unlisted = !chosen.is_empty() && !values.contains(&chosen.as_str());
@@ -190,13 +190,13 @@ fn choice(viewer: &Viewer, label: &str, name: &str, unset: &str, values: &[&str]
     parts::choice(viewer, label, name, options)
 }
 
-fn position_help() -> Markup {
+fn position_help() -> Html {
     let text = "use `start`, `end`, an age such as `-1h`, a time such as `2026-01-01T09:00Z`, \
                 or an offset such as `42`.";
     html! { p.muted { (parts::sentence(text)) } }
 }
 
-fn hidden(name: &str, value: impl std::fmt::Display) -> Markup {
+fn hidden(name: &str, value: impl std::fmt::Display) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
@@ -213,7 +213,7 @@ fn pairs(viewer: &Viewer, field: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// The field in which the viewer types the name of what is to be deleted.
-fn typed_name(viewer: &Viewer) -> Markup {
+fn typed_name(viewer: &Viewer) -> Html {
     html! {
         label {
             span {

@@ -1,6 +1,6 @@
 //! Charts as SVG. They start at zero, leave a gap for an unknown value, and show values on hover.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::TimestampMs;
 use quipu_insight::document;
 use quipu_insight::history::Chart;
@@ -17,7 +17,7 @@ const TICKS: usize = 3;
 
 /// The history of a figure and its current value, in the space of a word. The scale reaches at least
 /// `floor`, so that noise does not look like a peak.
-pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Markup {
+pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Html {
     let values = values(history, now);
     html! {
         svg.trend viewBox=(view_box(&values)) preserveAspectRatio="none" aria-hidden="true" {
@@ -40,7 +40,7 @@ impl Line<'_> {
 }
 
 /// Draws one or two lines of `series` on one scale, above clock times. `unit` formats a value.
-pub(crate) fn chart(series: &Chart, lines: &[Line<'_>], unit: fn(f64) -> String) -> Markup {
+pub(crate) fn chart(series: &Chart, lines: &[Line<'_>], unit: fn(f64) -> String) -> Html {
     let values = Vec::from_iter(lines.iter().map(Line::values));
     let top = scale_max(&values.concat());
     let points = lines[0].history.len();
@@ -119,7 +119,7 @@ fn scale_max(values: &[Option<f64>]) -> f64 {
     values.iter().flatten().copied().fold(1.0, f64::max)
 }
 
-fn line(values: &[Option<f64>], scale_max: f64) -> Markup {
+fn line(values: &[Option<f64>], scale_max: f64) -> Html {
     let mut stroke = String::new();
     let mut area = String::new();
     let mut start_x = 0;
@@ -145,7 +145,7 @@ fn line(values: &[Option<f64>], scale_max: f64) -> Markup {
 }
 
 /// A share of a whole, as a short bar.
-pub(crate) fn meter(part: u64, total: u64) -> Markup {
+pub(crate) fn meter(part: u64, total: u64) -> Html {
     html! {
         svg.meter
             viewBox={ "0 0 " (total.max(1)) " 1" }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::summary::ChartRequest;
 use quipu_gateway::Result;
 use quipu_insight::history::Since;
@@ -47,7 +47,7 @@ pub(crate) enum Subject<'a> {
 }
 
 /// The charts of a subject, in the range that the viewer has chosen.
-pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Markup> {
+pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Html> {
     let range = viewer.get::<Range>("range")?.unwrap_or(RANGES[0]);
     let (topic, reader) = match subject {
         Subject::Traffic => ("", ""),
@@ -75,7 +75,7 @@ pub(crate) async fn section(viewer: &Viewer, subject: Subject<'_>) -> Result<Mar
     })
 }
 
-fn charts(subject: Subject<'_>, summary: &Summary) -> Markup {
+fn charts(subject: Subject<'_>, summary: &Summary) -> Html {
     let series = &summary.chart;
     let written = Line { label: "Written", history: &series.written, now: series.written_now };
     let (waiting_label, read_label, now) = match subject {
@@ -101,7 +101,7 @@ fn charts(subject: Subject<'_>, summary: &Summary) -> Markup {
 }
 
 /// A line below a state, such as "behind since 17:50". It names the trouble unless the state does.
-pub(crate) fn since(state: &str, trouble: &str, since: Option<Since>) -> Markup {
+pub(crate) fn since(state: &str, trouble: &str, since: Option<Since>) -> Html {
     html! {
         @if let Some(since) = since {
             " "

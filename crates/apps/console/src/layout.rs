@@ -1,9 +1,9 @@
 //! The frame around a page, and the responses that carry it.
 
 use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::response::{self, IntoResponse, Redirect, Response};
 use futures::future::join3;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use quipu_client::{Enforcement, Identity};
 use quipu_gateway::Problem;
 
@@ -36,7 +36,7 @@ const LINKS: [&str; 6] = ["href", "src", "action", "data-src", "data-next", "dat
 impl Console {
     /// Builds an HTML response, and prefixes every link with the path of the public URL. Searching
     /// for text such as `href="/` cannot match user data, whose quotes are escaped.
-    pub(crate) fn html(&self, status: StatusCode, markup: Markup) -> Response {
+    pub(crate) fn html(&self, status: StatusCode, markup: Html) -> Response {
         let mut text = markup.into_string();
         if !self.url.path.is_empty() {
             for name in LINKS {
@@ -44,7 +44,7 @@ impl Console {
                     text.replace(&format!(" {name}=\"/"), &format!(" {name}=\"{}/", self.url.path));
             }
         }
-        (status, Html(text)).into_response()
+        (status, response::Html(text)).into_response()
     }
 
     pub(crate) fn redirect(&self, path: &str) -> Response {
@@ -52,7 +52,7 @@ impl Console {
     }
 }
 
-fn document(badge: &Badge, title: &str, body: &Markup) -> Markup {
+fn document(badge: &Badge, title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" data-color=(badge.color) {
@@ -68,7 +68,7 @@ fn document(badge: &Badge, title: &str, body: &Markup) -> Markup {
     }
 }
 
-fn brand() -> Markup {
+fn brand() -> Html {
     html! {
         a.brand href="/" {
             img src=(assets::url("logo.svg")) alt="" width="24" height="24";
@@ -78,7 +78,7 @@ fn brand() -> Markup {
 }
 
 /// A page for a caller that is not logged in.
-pub(crate) fn standalone_page(badge: &Badge, title: &str, body: &Markup) -> Markup {
+pub(crate) fn standalone_page(badge: &Badge, title: &str, body: &Html) -> Html {
     let content = html! {
         main.alone {
             div.buttons { (brand()) (badge) }
@@ -108,7 +108,7 @@ fn lacks_roles(identity: &Identity) -> bool {
 }
 
 /// A notice for a viewer without roles, to whom the cluster would otherwise look empty.
-async fn missing_roles_notice(viewer: &Viewer) -> Markup {
+async fn missing_roles_notice(viewer: &Viewer) -> Html {
     if !lacks_roles(&viewer.session.identity) {
         return html! {};
     }
@@ -132,7 +132,7 @@ async fn missing_roles_notice(viewer: &Viewer) -> Markup {
 }
 
 /// Says so if every caller has all rights. That is expected on a developer's own machine.
-fn enforcement_status(console: &Console, enforcement: Enforcement) -> Markup {
+fn enforcement_status(console: &Console, enforcement: Enforcement) -> Html {
     if enforcement == Enforcement::Require {
         return html! {};
     }
@@ -146,7 +146,7 @@ fn enforcement_status(console: &Console, enforcement: Enforcement) -> Markup {
     html! { span data-tip=(tip) { (status) } }
 }
 
-pub(crate) async fn page(console: &Console, viewer: &Viewer, page: &Page) -> Markup {
+pub(crate) async fn page(console: &Console, viewer: &Viewer, page: &Page) -> Html {
     let identity = &viewer.session.identity;
     let session = &viewer.session;
     let (may_inspect, may_audit, may_govern) =

@@ -187,7 +187,7 @@ impl Cause {
 
     /// Its name in a URL.
     pub(crate) fn id(&self) -> String {
-        format!("{:.16x}", Sha256::digest(format!("{self:?}")))
+        quipu_types::hex(&Sha256::digest(format!("{self:?}"))[..8])
     }
 }
 

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use axum::http::StatusCode;
-use maud::{Markup, PreEscaped, Render, html};
+use maud::{Html, ToHtml, html};
 use quipu_client::Effect;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::summary::Summary;
@@ -46,12 +46,12 @@ impl Tone {
         }
     }
 
-    pub(crate) fn status(self, word: impl Render) -> Markup {
+    pub(crate) fn status(self, word: impl ToHtml) -> Html {
         html! { span.status.(self.name()) { (icon(self.name())) (word) } }
     }
 
     /// A sentence across the page.
-    pub(crate) fn notice(self, text: impl Render) -> Markup {
+    pub(crate) fn notice(self, text: impl ToHtml) -> Html {
         html! {
             div.notice.(self.name()) {
                 (icon(self.name()))
@@ -62,7 +62,7 @@ impl Tone {
 }
 
 /// What a group or a queue has done with an event.
-pub(crate) fn handling(state: State) -> Markup {
+pub(crate) fn handling(state: State) -> Html {
     let is_good = matches!(state, State::Handled | State::Committed);
     let tone = if is_good { Tone::Good } else { Tone::Note };
     tone.status(state.label())
@@ -73,8 +73,8 @@ pub(crate) fn header(
     parent: Option<(&str, &str)>,
     title: &str,
     command_line: &str,
-    buttons: impl Render,
-) -> Markup {
+    buttons: impl ToHtml,
+) -> Html {
     html! {
         div.heading {
             h1 {
@@ -89,7 +89,7 @@ pub(crate) fn header(
     }
 }
 
-pub(crate) fn command(command_line: &str) -> Markup {
+pub(crate) fn command(command_line: &str) -> Html {
     html! {
         button.command
             type="button"
@@ -108,8 +108,8 @@ pub(crate) fn command(command_line: &str) -> Markup {
 pub(crate) fn table(
     label: &str,
     columns: &[&str],
-    rows: impl IntoIterator<Item = Vec<Markup>>,
-) -> Markup {
+    rows: impl IntoIterator<Item = Vec<Html>>,
+) -> Html {
     let columns = Vec::from_iter(columns.iter().map(|column| {
         let (head, classes) = column.split_once('|').unwrap_or((column, ""));
         (html! { (head) }, classes)
@@ -117,23 +117,18 @@ pub(crate) fn table(
     table_with(label, &columns, rows.into_iter().collect())
 }
 
-pub(crate) fn table_with(
-    label: &str,
-    columns: &[(Markup, &str)],
-    rows: Vec<Vec<Markup>>,
-) -> Markup {
+pub(crate) fn table_with(label: &str, columns: &[(Html, &str)], rows: Vec<Vec<Html>>) -> Html {
     // With an id, a row keeps the focus when a refresh moves it.
-    let id = |cells: &[Markup]| {
-        let PreEscaped(first_cell) = &cells[0];
+    let id = |cells: &[Html]| {
+        let first_cell = cells[0].clone().into_string();
         BuildHasherDefault::<DefaultHasher>::new().hash_one((label, first_cell))
     };
 
     let title_index = columns.iter().take_while(|(_, class)| *class == "pick").count();
     let labels = Vec::from_iter(columns.iter().map(|(head, _)| plain_text(head)));
     // A name explains itself, but a number does not.
-    let needs_label = |index: usize, cell: &Markup| {
-        index > title_index || plain_text(cell).parse::<u64>().is_ok()
-    };
+    let needs_label =
+        |index: usize, cell: &Html| index > title_index || plain_text(cell).parse::<u64>().is_ok();
 
     html! {
         table aria-label=(label) {
@@ -159,14 +154,14 @@ pub(crate) fn table_with(
 }
 
 /// The start of the text that a browser shows for `markup`.
-fn plain_text(markup: &Markup) -> String {
+fn plain_text(markup: &Html) -> String {
     // Tags and text alternate, because all other angle brackets are escaped.
-    let escaped: String = markup.0.split(['<', '>']).step_by(2).collect();
+    let escaped: String = markup.clone().into_string().split(['<', '>']).step_by(2).collect();
     let text = escaped.replace("&lt;", "<").replace("&gt;", ">").replace("&quot;", "\"");
     shown::cut(&text.replace("&amp;", "&"), LABEL_CHARS_MAX)
 }
 
-pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Markup {
+pub(crate) fn figure(label: &str, value: impl ToHtml, below: impl ToHtml) -> Html {
     html! {
         div.figure {
             div.label { (label) }
@@ -177,12 +172,12 @@ pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Mar
 }
 
 pub(crate) struct Tab {
-    pub(crate) label: Markup,
+    pub(crate) label: Html,
     pub(crate) url: Url,
     pub(crate) is_current: bool,
 }
 
-pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = Tab>) -> Markup {
+pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = Tab>) -> Html {
     html! {
         nav.tabs aria-label=(label) {
             @for tab in tabs {
@@ -193,7 +188,7 @@ pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = Tab>) -> Markup {
 }
 
 /// What stands in place of an empty list: the reason, and the command that fills it.
-pub(crate) fn empty(icon_name: &str, title: &str, text: &str, command_line: &str) -> Markup {
+pub(crate) fn empty(icon_name: &str, title: &str, text: &str, command_line: &str) -> Html {
     html! {
         div.empty {
             (icon(icon_name))
@@ -205,7 +200,7 @@ pub(crate) fn empty(icon_name: &str, title: &str, text: &str, command_line: &str
 }
 
 /// A message of the cluster, as a sentence with its commands in monospace.
-pub(crate) fn sentence(text: &str) -> Markup {
+pub(crate) fn sentence(text: &str) -> Html {
     html! {
         span.sentence.verbatim[text.starts_with("quipu ")] {
             @for (index, part) in text.split('`').enumerate() {
@@ -219,7 +214,7 @@ pub(crate) fn sentence(text: &str) -> Markup {
     }
 }
 
-pub(crate) fn problem(problem: &Problem) -> Markup {
+pub(crate) fn problem(problem: &Problem) -> Html {
     let text = html! {
         (sentence(&problem.detail))
         p.muted {
@@ -243,7 +238,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
 }
 
 /// Names the nodes that a summary lacks.
-pub(crate) fn incomplete_notice(summary: &Summary) -> Markup {
+pub(crate) fn incomplete_notice(summary: &Summary) -> Html {
     html! {
         @if !summary.silent.is_empty() {
             (Tone::Warning.notice(html! {
@@ -263,7 +258,7 @@ pub(crate) fn incomplete_notice(summary: &Summary) -> Markup {
 }
 
 /// The box that narrows a list to the names that contain the parameter `q`.
-pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
+pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Html {
     html! {
         form.field action=(viewer.path) data-filter {
             (icon("filter"))
@@ -281,7 +276,7 @@ pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
 }
 
 /// The box that opens a page with the parameter `key`.
-pub(crate) fn key_form(page: &Url, label: &str) -> Markup {
+pub(crate) fn key_form(page: &Url, label: &str) -> Html {
     html! {
         form.field action=(page) autocapitalize="none" {
             (icon("search"))
@@ -298,7 +293,7 @@ pub(crate) fn key_form(page: &Url, label: &str) -> Markup {
 }
 
 /// A field of a `form.criteria`, with the value of its parameter.
-pub(crate) fn word_field(viewer: &Viewer, label: &str, name: &str, example: &str) -> Markup {
+pub(crate) fn word_field(viewer: &Viewer, label: &str, name: &str, example: &str) -> Html {
     html! {
         label {
             (label)
@@ -318,7 +313,7 @@ pub(crate) fn choice<'o>(
     label: &str,
     name: &str,
     options: impl IntoIterator<Item = (&'o str, &'o str)>,
-) -> Markup {
+) -> Html {
     let chosen = viewer.text(name);
     html! {
         label {
@@ -339,7 +334,7 @@ pub(crate) fn name_predicate(viewer: &Viewer) -> impl Fn(&str) -> bool {
 }
 
 /// Keeps the items of the requested page, and returns the links to its neighbours.
-pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
+pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Html> {
     let total = items.len();
     let url = viewer.url(&["q", "sort", "key", "user", "topic", "range", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use crate::viewer::Viewer;
 
@@ -11,7 +11,7 @@ use crate::viewer::Viewer;
 pub(crate) const COLUMN: &str = "Select|pick";
 
 /// `value` identifies the row for the change, and `name` for a screen reader.
-pub(crate) fn check_box(value: impl Display, name: impl Display) -> Markup {
+pub(crate) fn check_box(value: impl Display, name: impl Display) -> Html {
     html! {
         label {
             // Without `autocomplete`, a reload would check the rows that have moved up.
@@ -27,7 +27,7 @@ pub(crate) fn check_box(value: impl Display, name: impl Display) -> Markup {
 
 /// Puts "Select all shown" above `tables`. The `buttons` appear once a row is checked, and open
 /// their changes with one parameter `pick` for each checked row.
-pub(crate) fn around(buttons: impl Render, tables: impl Render) -> Markup {
+pub(crate) fn around(buttons: impl ToHtml, tables: impl ToHtml) -> Html {
     html! {
         div.picks {
             label.check {

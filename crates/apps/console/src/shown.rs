@@ -1,6 +1,6 @@
 //! How numbers, times and names appear.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::TimestampMs;
 pub(crate) use quipu_insight::text::{cut, operand, operands, quoted};
 use quipu_insight::{document, text};
@@ -61,23 +61,23 @@ pub(crate) fn age(ms: u64) -> String {
 
 /// Renders a timestamp. The page's script converts it to the viewer's chosen time zone, and shows
 /// its age on hover.
-pub(crate) fn time(at: TimestampMs) -> Markup {
+pub(crate) fn time(at: TimestampMs) -> Html {
     let text = document::time(at);
     html! { time datetime=(text) { (text) } }
 }
 
 /// Renders a time as [`time`] does, but to the minute: `17:50`.
-pub(crate) fn clock(at_ms: i64) -> Markup {
+pub(crate) fn clock(at_ms: i64) -> Html {
     let text = document::time(TimestampMs::new(at_ms));
     html! { time.clock datetime=(text) { (text.get(11..16).unwrap_or_default()) " UTC" } }
 }
 
 /// The placeholder for a figure that is not known, which must never be shown as 0.
-pub(crate) fn unknown() -> Markup {
+pub(crate) fn unknown() -> Html {
     html! { span.muted data-tip="No node has reported this figure" { "unknown" } }
 }
 
-pub(crate) fn or_unknown(value: Option<String>) -> Markup {
+pub(crate) fn or_unknown(value: Option<String>) -> Html {
     match value {
         Some(value) => html! { (value) },
         None => unknown(),
@@ -85,7 +85,7 @@ pub(crate) fn or_unknown(value: Option<String>) -> Markup {
 }
 
 /// Renders `value` if `is_known`, and otherwise the placeholder [`unknown`].
-pub(crate) fn if_known(is_known: bool, value: String) -> Markup {
+pub(crate) fn if_known(is_known: bool, value: String) -> Html {
     if is_known {
         html! { (value) }
     } else {
@@ -99,32 +99,32 @@ pub(crate) fn flags(name: &str, values: impl IntoIterator<Item: AsRef<str>>) -> 
     flags.collect()
 }
 
-pub(crate) fn link(url: &Url, name: &str) -> Markup {
+pub(crate) fn link(url: &Url, name: &str) -> Html {
     html! { a.name href=(url) { (name) } }
 }
 
-pub(crate) fn topic(name: &str) -> Markup {
+pub(crate) fn topic(name: &str) -> Html {
     link(&Url::topic(name), name)
 }
 
-pub(crate) fn group(name: &str) -> Markup {
+pub(crate) fn group(name: &str) -> Html {
     link(&Url::group(name), name)
 }
 
-pub(crate) fn queue(topic: &str, name: &str) -> Markup {
+pub(crate) fn queue(topic: &str, name: &str) -> Html {
     link(&Url::queue(topic, name), name)
 }
 
-pub(crate) fn node(id: u64) -> Markup {
+pub(crate) fn node(id: u64) -> Html {
     html! { a href={ "/nodes#node-" (id) } { "node " (id) } }
 }
 
 /// A link that opens a record in the side panel.
-pub(crate) fn record(topic: &str, partition: u32, offset: u64, label: impl maud::Render) -> Markup {
+pub(crate) fn record(topic: &str, partition: u32, offset: u64, label: impl maud::ToHtml) -> Html {
     html! { a.name href=(Url::record(topic, partition, offset)) data-panel { (label) } }
 }
 
-pub(crate) fn list(items: impl IntoIterator<Item = Markup>) -> Markup {
+pub(crate) fn list(items: impl IntoIterator<Item = Html>) -> Html {
     html! {
         @for (index, item) in items.into_iter().enumerate() {
             @if index > 0 { ", " }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Admin, Client, ErrorCode};
 use quipu_gateway::{Problem, Query, Result, Session};
 
@@ -35,7 +35,7 @@ pub(crate) struct Viewer {
 pub(crate) enum Reply {
     Page(Page),
     /// The content of an element with `data-src` or `data-next`.
-    Part(Markup),
+    Part(Html),
     Redirect(Url),
     /// A file's name and content.
     Download(String, Body),
@@ -44,7 +44,7 @@ pub(crate) enum Reply {
 pub(crate) struct Page {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
-    pub(crate) body: Markup,
+    pub(crate) body: Html,
     pub(crate) refresh: Refresh,
 }
 
@@ -90,12 +90,12 @@ impl Style {
 }
 
 impl Reply {
-    pub(crate) fn page(title: &str, refresh: Refresh, body: Markup) -> Result<Self> {
+    pub(crate) fn page(title: &str, refresh: Refresh, body: Html) -> Result<Self> {
         Ok(Self::Page(Page { status: StatusCode::OK, title: title.to_owned(), body, refresh }))
     }
 
     /// A page whose figures stay current.
-    pub(crate) fn live(title: &str, body: Markup) -> Result<Self> {
+    pub(crate) fn live(title: &str, body: Html) -> Result<Self> {
         Self::page(title, Refresh::LIVE, body)
     }
 }
@@ -139,7 +139,7 @@ impl Viewer {
     }
 
     /// Passes the named parameters on to the next submission of a form.
-    pub(crate) fn hidden(&self, names: &[&str]) -> Markup {
+    pub(crate) fn hidden(&self, names: &[&str]) -> Html {
         html! {
             @for name in names {
                 @for value in self.query.values(name).filter(|it| !it.is_empty()) {
@@ -169,7 +169,7 @@ impl Viewer {
         style: Style,
         url: &Url,
         permissions: &[String],
-    ) -> Markup {
+    ) -> Html {
         let obstacle = self.obstacle(permissions).await;
         html! {
             @if let Some(why) = obstacle {

@@ -1,6 +1,5 @@
 //! Accepts connections, and serves HTTP/1.1 on them.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -73,7 +72,7 @@ async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGro
             let response = responding.await;
             let response =
                 response.map(|body| Body::new(ResponseBody::new(body, Some(handle), None)));
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         })
     });
 

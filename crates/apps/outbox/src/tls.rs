@@ -1,6 +1,5 @@
 //! Adapts `quipu-tls` to the traits of `tokio-postgres`.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -23,9 +22,9 @@ pub(crate) struct Encrypted(Stream<Socket>);
 impl MakeTlsConnect<Socket> for Connector {
     type Stream = Encrypted;
     type TlsConnect = Handshake;
-    type Error = Infallible;
+    type Error = !;
 
-    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
+    fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, !> {
         Ok(Handshake { tls: self.0.clone(), host: host.to_owned() })
     }
 }

@@ -157,7 +157,10 @@ impl Config {
         }
 
         let text = quipu_client::framework::trim_yaml(text);
-        let Entries { sinks } = serde_saphyr::from_str(text).map_err(|error| {
+        // Templates, such as those of Helm, often quote numbers.
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let entries = serde_saphyr::from_str_with_options(text, options);
+        let Entries { sinks } = entries.map_err(|error| {
             format!(
                 "{:.500}",
                 error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter)

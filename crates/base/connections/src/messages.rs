@@ -5,7 +5,6 @@
 //! been written. This module gives each message its own buffers. They and the message's memory
 //! reservation are released when the last byte of the message is written.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -53,7 +52,7 @@ impl Messages {
                 None => (trailers(&Status::ok("")), None),
             })
         });
-        let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
+        let body = Body::new(StreamBody::new(frames.map(Ok::<_, !>)));
         Self(Arc::new(Mutex::new(Some(body))))
     }
 

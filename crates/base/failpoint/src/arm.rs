@@ -120,9 +120,8 @@ fn invalid_action(name: &str, action: &str, reason: &str) -> ArmError {
 fn crash_after(passes: u64) -> impl Fn() + Send + Sync + 'static {
     let remaining_passes = AtomicU64::new(passes);
     move || {
-        let decrement =
-            remaining_passes
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| count.checked_sub(1));
+        let decrement = remaining_passes
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |count| count.checked_sub(1));
         if decrement.is_err() {
             crash();
         }

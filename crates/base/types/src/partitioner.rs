@@ -27,16 +27,15 @@ fn murmur2(data: &[u8]) -> u32 {
     let length = u32::try_from(data.len()).expect("a key is far below 4 GiB");
     let mut hash = SEED ^ length;
 
-    let mut chunks = data.chunks_exact(4);
-    for chunk in &mut chunks {
-        let mut k = u32::from_le_bytes(chunk.try_into().expect("chunks of 4"));
+    let (chunks, rest) = data.as_chunks();
+    for chunk in chunks {
+        let mut k = u32::from_le_bytes(*chunk);
         k = k.wrapping_mul(M);
         k ^= k >> 24;
         k = k.wrapping_mul(M);
         hash = hash.wrapping_mul(M) ^ k;
     }
 
-    let rest = chunks.remainder();
     if !rest.is_empty() {
         let mut word = [0; 4];
         word[..rest.len()].copy_from_slice(rest);

@@ -2,7 +2,6 @@
 //! See `docs/formats/peer-calls.md`.
 
 use bytes::Bytes;
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -16,12 +15,11 @@ pub trait Payload: Serialize {
 
     /// Encodes the value, and appends the parts of `bulk` as they are.
     fn encode_with(&self, bulk: &[Bytes]) -> Bytes {
-        let value_bytes: usize =
-            postcard::serialize_with_flavor(self, Size::default()).expect("every length is known");
+        let value_bytes = postcard::serialized_size(self).expect("every length is known");
         let bulk_bytes: usize = bulk.iter().map(Bytes::len).sum();
-        let buffer = Vec::with_capacity(value_bytes + bulk_bytes);
+        let mut bytes = Vec::with_capacity(value_bytes + bulk_bytes);
 
-        let mut bytes = postcard::to_extend(self, buffer).expect("every length is known");
+        postcard::to_extend(self, &mut bytes).expect("every length is known");
         for part in bulk {
             bytes.extend_from_slice(part);
         }

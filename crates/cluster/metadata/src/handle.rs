@@ -162,6 +162,7 @@ impl Metadata {
         self.propose_with_retries(command, deadline).await.map_err(|failure| failure.error)
     }
 
+    #[expect(clippy::result_large_err, reason = "a commit costs far more than the copy")]
     async fn propose_with_retries(
         &self,
         command: Command,
@@ -257,6 +258,7 @@ impl Metadata {
         Some(peers[turn % peers.len()].node)
     }
 
+    #[expect(clippy::result_large_err, reason = "a commit costs far more than the copy")]
     async fn handle_response(
         &self,
         reply: &[u8],

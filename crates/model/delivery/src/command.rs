@@ -323,12 +323,11 @@ impl Reply {
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, Vec::new()).expect("every length is known")
+    postcard::to_vec(value).expect("every length is known")
 }
 
 fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
-        .expect("every length is known")
+    postcard::serialized_size(value).expect("every length is known")
 }
 
 /// Decodes a value, and requires that encoding it again would give the same length. That rejects

@@ -7,7 +7,6 @@
 //! its stream, and continues on a stream with the new token. Its owner does not notice that. The two
 //! streams never overlap, so requests keep their order and none is sent twice.
 
-use std::convert::Infallible;
 use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
@@ -176,7 +175,7 @@ struct Prober {
 }
 
 impl Prober {
-    async fn run(&self, channel: Channel) -> Infallible {
+    async fn run(&self, channel: Channel) -> ! {
         loop {
             self.requested.notified().await;
             self.liveness.probe(channel.clone()).await;

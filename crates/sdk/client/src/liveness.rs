@@ -3,7 +3,6 @@
 //! A response may be late because it is large, or because it waits for a commit. In the first case
 //! parts of it arrive, and in the second the node responds to a probe.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,7 +107,7 @@ impl Probes {
     }
 }
 
-async fn keep_probing(channel: &Channel) -> Infallible {
+async fn keep_probing(channel: &Channel) -> ! {
     loop {
         sleep(PROBE_INTERVAL).await;
         if channel.probes.claim() && is_alive(channel.clone()).await {

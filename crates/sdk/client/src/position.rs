@@ -177,7 +177,7 @@ impl Time {
         let has_time_of_day = text.contains(['T', ' ']);
         if !has_time_of_day
             && let Ok(date) = text.parse::<Date>()
-            && let Ok(midnight) = date.to_zoned(TimeZone::UTC)
+            && let Ok(midnight) = date.to_zoned_datetime(TimeZone::UTC)
         {
             return Ok(Self::At(TimestampMs::new(midnight.timestamp().as_millisecond())));
         }

@@ -139,7 +139,7 @@ fn parse_hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], InvalidTraceParen
     if digits.len() != 2 * N {
         return Err(InvalidTraceParent);
     }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = digit(pair[0])? << 4 | digit(pair[1])?;
     }
     Ok(bytes)

@@ -162,6 +162,8 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
     let text = quipu_client::framework::trim_yaml(text);
     let options = serde_saphyr::options! {
+        // Templates, such as those of Helm, often quote numbers.
+        coerce_quoted_scalars: true,
         // The sizes count an alias as its content, so that a short text cannot take long to parse.
         budget: serde_saphyr::budget! {
             max_depth: YAML_DEPTH_MAX,

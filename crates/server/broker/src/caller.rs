@@ -4,6 +4,8 @@
 //! The permissions are listed in `docs/reference/access.md`. They are checked against the current
 //! metadata for every request, so a change of a role or a token needs no invalidation.
 
+#![expect(clippy::result_large_err, reason = "only administrative calls have large errors")]
+
 mod access;
 mod announcements;
 mod approval;

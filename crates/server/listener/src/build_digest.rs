@@ -1,7 +1,7 @@
 //! The build digest: the SHA-256 of the file from which this process was started.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufRead};
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -26,7 +26,11 @@ pub fn build_digest() -> io::Result<String> {
         if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
     let mut executable = io::BufReader::with_capacity(READ_BUFFER_BYTES, File::open(path)?);
     let mut hash = Sha256::new();
-    io::copy(&mut executable, &mut hash)?;
+    while let chunk @ [_, ..] = executable.fill_buf()? {
+        hash.update(chunk);
+        let bytes = chunk.len();
+        executable.consume(bytes);
+    }
 
     let digest = quipu_types::hex(&hash.finalize());
     *cached_digest = Some(digest.clone());

@@ -14,7 +14,7 @@ pub(crate) fn batch(timestamps: &[i64], value_bytes: usize) -> ValidatedBatch {
 pub(crate) fn compressed(timestamps: &[i64], bytes: usize) -> ValidatedBatch {
     let body = Bytes::from(vec![0xC0; bytes]);
     let built = builder(timestamps, bytes * 2);
-    built.finish(Codec::Zstd, |_| Ok::<_, std::convert::Infallible>(body)).unwrap()
+    built.finish(Codec::Zstd, |_| Ok::<_, !>(body)).unwrap()
 }
 
 /// Plain records with these timestamps, each with a value of `value_bytes`.

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -95,7 +94,7 @@ pub(super) async fn throughput(client: &Client, seconds: u32) -> Result<f64> {
 }
 
 /// Starts 100 handshakes per second from 20 addresses, and keeps the latest 600 open.
-async fn half_open(to: SocketAddr) -> Result<Infallible> {
+async fn half_open(to: SocketAddr) -> Result<!> {
     let (mut ticks, mut held) = (interval(Duration::from_millis(10)), VecDeque::new());
     for host in (1..=20).cycle() {
         ticks.tick().await;
@@ -109,7 +108,7 @@ async fn half_open(to: SocketAddr) -> Result<Infallible> {
 }
 
 /// Presents well-formed tokens without a pause, and counts those that the node rejects.
-async fn guess(site: &Site, rejected: &Cell<u32>) -> Result<Infallible> {
+async fn guess(site: &Site, rejected: &Cell<u32>) -> Result<!> {
     let connection = site.connect(1, site.secured.anonymous()).await?;
     loop {
         let mut random = [0; Token::RANDOM_BYTES];

@@ -158,7 +158,7 @@ fn lead(rig: &Rig, topic: &str) -> impl Future<Output = ()> + 'static {
 
 pub(crate) async fn forever(mut step: impl AsyncFnMut(usize)) {
     let mut pace = tokio::time::interval(PACE);
-    for number in 0.. {
+    for number in 0..usize::MAX {
         pace.tick().await;
         step(number).await;
     }

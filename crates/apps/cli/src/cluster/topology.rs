@@ -198,7 +198,9 @@ impl Topology {
             None => return Err(InvalidTopology::NoVersion),
         }
 
-        let topology: Self = serde_saphyr::from_str(text)?;
+        // Templates, such as those of Helm, often quote numbers.
+        let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+        let topology: Self = serde_saphyr::from_str_with_options(text, options)?;
         ensure_unique("topic", topology.topics.iter().map(|topic| &topic.name))?;
         for topic in &topology.topics {
             ensure_unique("queue", topic.queues.iter().flatten().map(|queue| &queue.name))?;

@@ -1,7 +1,6 @@
 //! The logins that the chart manages. See `docs/adr/2027-01-02-components-in-the-chart.md`.
 
 use std::cmp::Reverse;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -49,7 +48,7 @@ impl Login {
     }
 
     /// Each round connects again, because another cluster may have replaced the previous one.
-    async fn keep(&self) -> Infallible {
+    async fn keep(&self) -> ! {
         loop {
             // If the cluster cannot confirm the token, a new one does no harm.
             if Box::pin(self.is_current()).await.unwrap_or(false) {

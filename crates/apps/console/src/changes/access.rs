@@ -1,6 +1,6 @@
 //! Takes access away: disables a user, or revokes a token.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{AccessChange, Token};
 use quipu_gateway::Result;
 use quipu_insight::access::{is_valid, outlasting_token, outlasting_user};
@@ -89,7 +89,7 @@ fn protected(user: &str, command_line: &str) -> Outcome {
     Outcome::Preview(recipe(&why, command_line), None)
 }
 
-fn remaining_notice(tokens: &[Token]) -> Markup {
+fn remaining_notice(tokens: &[Token]) -> Html {
     if tokens.is_empty() {
         return html! {};
     }

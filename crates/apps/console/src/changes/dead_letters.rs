@@ -6,7 +6,7 @@ pub(crate) mod edit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::Resolved;
 use quipu_insight::filter::Content;
@@ -51,7 +51,7 @@ fn stopped_after(count: usize, mut problem: Problem) -> Problem {
 }
 
 /// A link to the trace of a dead letter's event, if it has an envelope.
-fn trace_link(DeadLetter { record, .. }: &DeadLetter) -> Option<Markup> {
+fn trace_link(DeadLetter { record, .. }: &DeadLetter) -> Option<Html> {
     let envelope = Content::new(record, &Resolved::default()).envelope()?;
     let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
     let label = shown::cut(key.unwrap_or(&envelope.correlation_id), 40);
@@ -111,7 +111,7 @@ impl Selection {
         *self.counts.entry(Cause::of(letter)).or_default() += 1;
     }
 
-    fn preview(&self, verb: &str, notes: &Markup) -> Outcome {
+    fn preview(&self, verb: &str, notes: &Html) -> Outcome {
         let notes = html! {
             @if self.letters.has_reached_limit() {
                 (Tone::Note.notice(format!(
@@ -276,7 +276,7 @@ fn audience(viewer: &Viewer) -> Audience<'static> {
 }
 
 /// Who gets the events, and which sources the viewer has accepted.
-fn audience_notes(viewer: &Viewer) -> Markup {
+fn audience_notes(viewer: &Viewer) -> Html {
     html! {
         p.muted {
             "Each event is published to its topic again, for "
@@ -298,7 +298,7 @@ fn audience_notes(viewer: &Viewer) -> Markup {
 }
 
 /// Why dead letters would not be handled, and the way around it.
-fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
+fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Html {
     let url = viewer.url(&["cause", "letters", "pick", "q", "start", "source", "all"]);
     let left_out = format!("{} left out: ", shown::counted(count, "event"));
     html! {

@@ -4,7 +4,7 @@ pub(crate) mod bulk;
 pub(crate) mod start;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect_in;
 use quipu_workflow::{Flow, FlowEvent, FlowState, Instance, Purpose, Verb, check_integers};
@@ -48,7 +48,7 @@ fn fits_form(key: &str) -> bool {
     !key.contains(char::is_control)
 }
 
-fn preview(instance: &Instance, verb: &Verb, carried: &Markup) -> Outcome {
+fn preview(instance: &Instance, verb: &Verb, carried: &Html) -> Outcome {
     if let Some(warning) = signal_warning(verb, &instance.signals, "this instance") {
         return Outcome::Preview(warning, None);
     }
@@ -96,7 +96,7 @@ fn failed_compensation(instance: &Instance) -> Option<&str> {
 }
 
 /// Warns of a signal that is not among those for which `subject` waits.
-fn signal_warning(verb: &Verb, signals: &[String], subject: &str) -> Option<Markup> {
+fn signal_warning(verb: &Verb, signals: &[String], subject: &str) -> Option<Html> {
     let Verb::Signal { name, .. } = verb else { return None };
     let awaited = if signals.is_empty() { "none".to_owned() } else { signals.join(", ") };
     let text =
@@ -126,7 +126,7 @@ async fn apply(viewer: &Viewer, flow: &Flow, instance: &Instance, verb: Verb) ->
 
 /// The dialog of a verb, whose target is in the named parameters. Also returns the hidden fields that
 /// each outcome must have. There are none if the dialog's own fields carry the target.
-fn dialog<'v>(viewer: &'v Viewer, target: &[&str], signals: &[String]) -> (Change<'v>, Markup) {
+fn dialog<'v>(viewer: &'v Viewer, target: &[&str], signals: &[String]) -> (Change<'v>, Html) {
     let target = html! { (viewer.hidden(target)) (viewer.hidden(&["verb"])) };
     let (fields, carried) = match fields(viewer, signals) {
         Some(fields) => (Some(html! { (target) (fields) }), html! {}),
@@ -138,7 +138,7 @@ fn dialog<'v>(viewer: &'v Viewer, target: &[&str], signals: &[String]) -> (Chang
     (Change { is_destructive, ..Change::new(viewer, label(&verb), fields) }, carried)
 }
 
-fn fields(viewer: &Viewer, signals: &[String]) -> Option<Markup> {
+fn fields(viewer: &Viewer, signals: &[String]) -> Option<Html> {
     // A skipped compensation has no output.
     let is_paused = matches!(viewer.text("state").parse::<FlowState>(), Ok(FlowState::Paused));
     match viewer.text("verb").as_str() {
@@ -155,7 +155,7 @@ fn fields(viewer: &Viewer, signals: &[String]) -> Option<Markup> {
 }
 
 /// The chosen signal stays selected even if it is not awaited, so that no other one is sent.
-fn signal_list(chosen: &str, signals: &[String]) -> Markup {
+fn signal_list(chosen: &str, signals: &[String]) -> Html {
     let mut names: Vec<&str> = Vec::new();
     for name in signals.iter().map(String::as_str).chain([chosen]) {
         if !name.is_empty() && !names.contains(&name) {
@@ -175,7 +175,7 @@ fn signal_list(chosen: &str, signals: &[String]) -> Markup {
 }
 
 /// The data of a verb, as entries of a description list.
-fn details(verb: &Verb) -> Markup {
+fn details(verb: &Verb) -> Html {
     let (term, text) = match verb {
         Verb::Signal { name, data } => ("Signal", Some(format!("{name} {data}"))),
         Verb::Skip { output } => ("Output", output.as_ref().map(Value::to_string)),

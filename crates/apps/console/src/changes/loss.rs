@@ -1,6 +1,6 @@
 //! The part of a preview that says which records are deleted, and which readers miss them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_insight::loss::Loss;
 use quipu_types::dead_letters;
 
@@ -12,7 +12,7 @@ use crate::viewer::Viewer;
 const NAMES_MAX: usize = 5;
 
 /// A sentence that starts with `lead`, such as "This deletes", and continues with the counts.
-pub(super) async fn notice(viewer: &Viewer, lead: &str, loss: &Loss) -> Markup {
+pub(super) async fn notice(viewer: &Viewer, lead: &str, loss: &Loss) -> Html {
     let Loss { records, total, unread, unsettled, has_unknown_readers } = loss;
     let unnamed =
         unread.len().saturating_sub(NAMES_MAX) + unsettled.len().saturating_sub(NAMES_MAX);

@@ -7,7 +7,7 @@ pub(crate) mod settings;
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::queue::Queue;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::queue_warning;
@@ -40,7 +40,7 @@ async fn previewed_definition(viewer: &Viewer, is_confirmed: bool) -> Result<Que
 }
 
 /// The field that [`previewed_definition`] checks.
-fn id_field(queue: &Queue) -> Markup {
+fn id_field(queue: &Queue) -> Html {
     hidden("id", queue.queue_id)
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::extent::{Cursor, Extent};
 use quipu_insight::replay::{HEADER, Replay};
@@ -197,7 +197,7 @@ impl State {
         Ok(Some(Self { start, end, total: copied, copied, counting }))
     }
 
-    fn fields(&self) -> Markup {
+    fn fields(&self) -> Html {
         html! {
             (hidden("start", &self.start))
             (hidden("end", &self.end))
@@ -206,7 +206,7 @@ impl State {
         }
     }
 
-    fn preview(&self, viewer: &Viewer, notice: &Markup) -> Outcome {
+    fn preview(&self, viewer: &Viewer, notice: &Html) -> Outcome {
         let remaining = self.total.saturating_sub(self.copied);
         let target = viewer.text("target");
 

@@ -1,6 +1,6 @@
 //! Changes one setting of a topic.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{TopicChange, TopicDescription};
 use quipu_gateway::Result;
 use quipu_insight::flows::topic_warning;
@@ -37,7 +37,7 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
     Change::new(viewer, title, Some(fields(viewer, &key, &value))).run(act).await
 }
 
-fn fields(viewer: &Viewer, key: &str, value: &str) -> Markup {
+fn fields(viewer: &Viewer, key: &str, value: &str) -> Html {
     // The node rejects an unknown key, and suggests the right one.
     let doc = KeyDoc::of(key);
     html! {
@@ -62,7 +62,7 @@ async fn preview(
     key: &str,
     change: TopicChange,
     after: &TopicDescription,
-) -> Result<Markup> {
+) -> Result<Html> {
     let before = viewer.admin.describe_topic(&viewer.name).await?;
     let new_value = setting(after, key).unwrap_or_default();
     let mut warnings = Box::pin(warnings_of_change(&viewer.admin, &change)).await?;
@@ -104,7 +104,7 @@ async fn count_losses(
     key: &str,
     before: &TopicDescription,
     after: &TopicDescription,
-) -> Result<Markup> {
+) -> Result<Html> {
     let rules = Rule::of_setting(after, key);
     if rules.is_empty() {
         return Ok(Tone::Note.notice("With the topic's other settings, this deletes nothing."));
@@ -130,7 +130,7 @@ async fn count_losses(
 }
 
 /// When the disk space comes back, and how to get it sooner.
-async fn space_notice(viewer: &Viewer, topic: &TopicDescription) -> Markup {
+async fn space_notice(viewer: &Viewer, topic: &TopicDescription) -> Html {
     let name = &topic.name;
     let may_trim = viewer.require(&format!("delete:{name}")).await.is_ok()
         && Box::pin(Kind::of_topic(viewer, name)).await.allows(Action::Trim);

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::NewTopic;
 use quipu_client::stream::Filter;
 use quipu_gateway::Result;
@@ -97,7 +97,7 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// Warns of the open streams of a store, such as the unfinished instances of a flow.
-async fn open_streams(viewer: &Viewer) -> Markup {
+async fn open_streams(viewer: &Viewer) -> Html {
     let streams = viewer.client().streams();
     match streams.count(&viewer.name, &Filter::open()).await.map(|it| it.total()) {
         Ok(0) => html! {},

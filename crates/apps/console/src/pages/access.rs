@@ -7,7 +7,7 @@ pub(crate) mod tokens;
 pub(crate) mod users;
 pub(crate) mod verdicts;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Enforcement, Holders};
 use quipu_gateway::Result;
 
@@ -44,7 +44,7 @@ fn issuer(name: &str) -> Option<&str> {
     name.split_once('/').map(|(prefix, _)| prefix)
 }
 
-fn tab(viewer: &Viewer, command_line: &str, content: &Markup) -> Result<Reply> {
+fn tab(viewer: &Viewer, command_line: &str, content: &Html) -> Result<Reply> {
     let tabs = TABS.map(|(label, path)| Tab {
         label: html! { (label) },
         url: Url::new(path),
@@ -59,7 +59,7 @@ fn tab(viewer: &Viewer, command_line: &str, content: &Markup) -> Result<Reply> {
     Reply::page("Access", Refresh::Never, body)
 }
 
-fn unenforced_notice(viewer: &Viewer) -> Markup {
+fn unenforced_notice(viewer: &Viewer) -> Html {
     let enforcement = viewer.session.identity.enforcement;
     html! {
         @if enforcement != Enforcement::Require {
@@ -76,8 +76,8 @@ fn paged<T>(
     label: &str,
     columns: &[&str],
     mut items: Vec<T>,
-    cells: impl Fn(&T) -> Vec<Markup>,
-) -> Result<Markup> {
+    cells: impl Fn(&T) -> Vec<Html>,
+) -> Result<Html> {
     let pager = parts::keep_page(viewer, &mut items)?;
     Ok(html! {
         @if !items.is_empty() {
@@ -88,7 +88,7 @@ fn paged<T>(
 }
 
 /// A form that opens the page of any name. `kind` is `user` or `role`.
-fn open_form(viewer: &Viewer, kind: &str, label: &str, example: &str) -> Markup {
+fn open_form(viewer: &Viewer, kind: &str, label: &str, example: &str) -> Html {
     html! {
         h2 { "Another " (kind) }
         form.criteria action=(format!("/access/{kind}")) {
@@ -98,7 +98,7 @@ fn open_form(viewer: &Viewer, kind: &str, label: &str, example: &str) -> Markup 
     }
 }
 
-fn tools(viewer: &Viewer, filter_label: &str, summary: &str) -> Markup {
+fn tools(viewer: &Viewer, filter_label: &str, summary: &str) -> Html {
     html! {
         div #tools .tools {
             (parts::name_filter(viewer, filter_label))
@@ -108,7 +108,7 @@ fn tools(viewer: &Viewer, filter_label: &str, summary: &str) -> Markup {
 }
 
 /// A change, and the whole command that makes it.
-pub(crate) fn recipe(change: &str, command_line: &str) -> Markup {
+pub(crate) fn recipe(change: &str, command_line: &str) -> Html {
     html! {
         div.recipe {
             p { (change) }
@@ -117,15 +117,15 @@ pub(crate) fn recipe(change: &str, command_line: &str) -> Markup {
     }
 }
 
-fn user_link(name: &str) -> Markup {
+fn user_link(name: &str) -> Html {
     shown::link(&Url::new("/access/user").with("user", name), name)
 }
 
-fn role_link(name: &str) -> Markup {
+fn role_link(name: &str) -> Html {
     shown::link(&Url::new("/access/role").with("role", name), name)
 }
 
-fn role_links(names: &[String]) -> Markup {
+fn role_links(names: &[String]) -> Html {
     shown::list(names.iter().map(String::as_str).map(role_link))
 }
 
@@ -138,7 +138,7 @@ fn edited(list: &[String], added: Option<String>, removed: Option<&str>) -> Vec<
 }
 
 /// States how a command changes a list, because a link may have filled in its form.
-fn difference(noun: &str, before: &[String], after: &[String]) -> Markup {
+fn difference(noun: &str, before: &[String], after: &[String]) -> Html {
     let directions = [("adds", after, before), ("removes", before, after)];
     html! {
         @for (verb, list, other) in directions {
@@ -150,7 +150,7 @@ fn difference(noun: &str, before: &[String], after: &[String]) -> Markup {
 }
 
 /// A menu of names, of which none is chosen at first.
-fn name_choice(viewer: &Viewer, label: &str, parameter: &str, names: &[String]) -> Markup {
+fn name_choice(viewer: &Viewer, label: &str, parameter: &str, names: &[String]) -> Html {
     let mut options = vec![("", "None")];
     options.extend(names.iter().map(|it| (it.as_str(), it.as_str())));
     parts::choice(viewer, label, parameter, options)

@@ -1,6 +1,6 @@
 //! Where the records of an archived topic are stored.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{PartitionDescription, TopicDescription};
 use quipu_insight::{retention, text};
 
@@ -14,7 +14,7 @@ pub(super) fn is_used_by(topic: &TopicDescription) -> bool {
 }
 
 /// A total is unknown if the size of any partition is.
-pub(super) fn totals(partitions: &[PartitionDescription]) -> Markup {
+pub(super) fn totals(partitions: &[PartitionDescription]) -> Html {
     let local = partitions.iter().map(|it| it.size_bytes).sum();
     let archived = partitions.iter().map(|it| Some(it.archive?.archived_bytes)).sum();
     let unarchived = partitions.iter().map(|it| Some(it.archive?.unarchived_bytes)).sum();
@@ -28,7 +28,7 @@ pub(super) fn totals(partitions: &[PartitionDescription]) -> Markup {
     }
 }
 
-pub(super) fn table(partitions: &[PartitionDescription]) -> Markup {
+pub(super) fn table(partitions: &[PartitionDescription]) -> Html {
     let rows = partitions.iter().map(|partition| {
         let archive = partition.archive;
         row![
@@ -52,6 +52,6 @@ pub(super) fn table(partitions: &[PartitionDescription]) -> Markup {
     parts::table("Archive", &columns, rows)
 }
 
-fn size(bytes: Option<u64>) -> Markup {
+fn size(bytes: Option<u64>) -> Html {
     shown::or_unknown(bytes.map(text::bytes))
 }

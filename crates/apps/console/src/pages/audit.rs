@@ -6,7 +6,7 @@ pub(crate) mod history;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{End, Start, TimestampMs};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::audit::{self, Found, Kind, Outcome, Record, Selection};
@@ -83,7 +83,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// What a list of changes lacks. `audit` is the page Audit with the same filters.
-fn omissions(audit: &Url, wanted: &Selection) -> Markup {
+fn omissions(audit: &Url, wanted: &Selection) -> Html {
     html! {
         @if wanted.includes_settling {
             p.progress {
@@ -101,7 +101,7 @@ fn omissions(audit: &Url, wanted: &Selection) -> Markup {
     }
 }
 
-fn filters(viewer: &Viewer) -> Markup {
+fn filters(viewer: &Viewer) -> Html {
     let kinds = KINDS.map(|(value, label, _)| (value, label));
     let is_open = VIEW.iter().any(|name| *name != "target" && viewer.has(name));
     html! {
@@ -126,7 +126,7 @@ fn filters(viewer: &Viewer) -> Markup {
 }
 
 /// The tabs of a group, or of a queue on `topic`, that the viewer may open.
-pub(super) async fn tabs(viewer: &Viewer, page: &Url, topic: Option<&str>) -> Markup {
+pub(super) async fn tabs(viewer: &Viewer, page: &Url, topic: Option<&str>) -> Html {
     let current = viewer.path.split('/').nth(3);
     let tab = |label: &str, segment: Option<&str>| Tab {
         label: html! { (label) },
@@ -168,7 +168,7 @@ fn is_continued(viewer: &Viewer) -> bool {
 }
 
 /// A page with the first step of a search, or a later step alone.
-async fn reply(viewer: &Viewer, title: &str, head: &Markup, wanted: &Selection) -> Result<Reply> {
+async fn reply(viewer: &Viewer, title: &str, head: &Html, wanted: &Selection) -> Result<Reply> {
     viewer.require(READ_AUDIT).await?;
     let results = Box::pin(step(viewer, wanted)).await;
     if is_continued(viewer) {
@@ -188,7 +188,7 @@ async fn reply(viewer: &Viewer, title: &str, head: &Markup, wanted: &Selection) 
     Reply::page(title, Refresh::Never, body)
 }
 
-async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Markup> {
+async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Html> {
     let from = selection::position::<Start>(viewer, "from")?.unwrap_or(Start::Earliest);
     let until = selection::position::<End>(viewer, "until")?.unwrap_or(End::Latest);
     let mut rest = match Extent::of(viewer.client(), TopicName::AUDIT, &[]).await {
@@ -227,7 +227,7 @@ async fn step(viewer: &Viewer, wanted: &Selection) -> Result<Markup> {
     Ok(results(viewer, &progress, &step.rows))
 }
 
-fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Markup {
+fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Html {
     let Progress { rest, searched, found, reached, has_undecoded } = progress;
     let page = viewer.url(&VIEW);
     let older = page.with("before", rest.ends());
@@ -278,7 +278,7 @@ fn results(viewer: &Viewer, progress: &Progress, rows: &[Found]) -> Markup {
     }
 }
 
-fn cells(found: &Found) -> Vec<Markup> {
+fn cells(found: &Found) -> Vec<Html> {
     let link = |label: &str| shown::record(TopicName::AUDIT, found.partition, found.offset, label);
     let record = match &found.line {
         Ok(line) => &line.record,
@@ -301,7 +301,7 @@ fn cells(found: &Found) -> Vec<Markup> {
 }
 
 /// The number of published events, with links to the first one and to their flow.
-fn published(record: &Record) -> Option<Markup> {
+fn published(record: &Record) -> Option<Html> {
     let topic = record.topic.as_deref().filter(|_| record.kind == Kind::Publish)?;
     let first = record.ranges.first()?;
     let count: u64 = record.ranges.iter().map(|it| it.end.saturating_sub(it.start)).sum();
@@ -357,7 +357,7 @@ fn target(record: &Record) -> &str {
     }
 }
 
-fn outcome(outcome: Outcome) -> Markup {
+fn outcome(outcome: Outcome) -> Html {
     match outcome {
         Outcome::Ok => Tone::Good.status("OK"),
         Outcome::Denied => Tone::Warning.status("Denied"),

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::filter::Content;
 use quipu_insight::summary::Summary;
@@ -30,7 +30,7 @@ struct Occurrences {
     /// The error message of the first dead letter with this cause.
     error: Option<String>,
     /// The cells of each listed dead letter, without its buttons.
-    rows: Vec<(Vec<Markup>, Verbs)>,
+    rows: Vec<(Vec<Html>, Verbs)>,
 }
 
 /// What can be done with one dead letter, if its source topic allows it.
@@ -135,7 +135,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page("Dead letters", refresh, body)
 }
 
-fn empty_notice() -> Markup {
+fn empty_notice() -> Html {
     let text = "When a service fails to handle an event, the event waits here with its error \
                 until you send it again or discard it. This covers the topics that you may see.";
     parts::empty("good", "No open dead letters", text, "")
@@ -184,7 +184,7 @@ fn next_part(viewer: &Viewer, letters: &Letters) -> Url {
     url.with("start", letters.extent.starts())
 }
 
-async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listing) -> Markup {
+async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listing) -> Html {
     let url = Url::dead_letters(topic);
     let count: usize = causes.iter().map(|(_, occurrences)| occurrences.count).sum();
     let is_partial =
@@ -246,7 +246,7 @@ async fn causes(viewer: &Viewer, topic: &str, Listing { letters, causes }: Listi
     }
 }
 
-fn filter_form(viewer: &Viewer, url: &Url) -> Markup {
+fn filter_form(viewer: &Viewer, url: &Url) -> Html {
     let label = "Filter by error, key or field";
     html! {
         form.field action=(url) data-keep {
@@ -257,7 +257,7 @@ fn filter_form(viewer: &Viewer, url: &Url) -> Markup {
 }
 
 /// What the counts of the page do not include.
-fn omissions(viewer: &Viewer, url: &Url, letters: &Letters) -> Markup {
+fn omissions(viewer: &Viewer, url: &Url, letters: &Letters) -> Html {
     html! {
         @if viewer.has("start") {
             (Tone::Note.notice(html! {
@@ -288,7 +288,7 @@ async fn section(
     cause: &Cause,
     source: Option<Kind>,
     occurrences: Occurrences,
-) -> Markup {
+) -> Html {
     let id = cause.id();
     let needs = redrive_permissions(&cause.topic);
     let discard_needs = discard_permissions();
@@ -355,7 +355,7 @@ async fn section(
     }
 }
 
-fn cells(letter: &DeadLetter, content: &Content<'_>) -> Vec<Markup> {
+fn cells(letter: &DeadLetter, content: &Content<'_>) -> Vec<Html> {
     let record = &letter.record;
     let [key, value] = [&content.key, &content.value]
         .map(|part| part.as_ref().map(|part| shown::cut(&part.text, 160)).unwrap_or_default());
@@ -387,7 +387,7 @@ pub(super) async fn panel_buttons(
     viewer: &Viewer,
     letter: &DeadLetter,
     content: &Content<'_>,
-) -> Result<Markup> {
+) -> Result<Html> {
     if !viewer.session.may(&format!("join:{GROUP}")).await {
         return Ok(html! {});
     }
@@ -418,7 +418,7 @@ impl Verbs {
         source: Option<Kind>,
         edit_label: &str,
         style: Style,
-    ) -> Markup {
+    ) -> Html {
         let url = |verb: &str| self.url.join(verb).with("letters", &self.position);
         let allows = |action: Action| source.is_some_and(|it| it.allows(action));
         let needs = redrive_permissions(&self.source);

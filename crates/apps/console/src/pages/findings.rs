@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Phrasing, Place, Severity};
@@ -47,7 +47,7 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     Ok(Reply::Part(verdict(&second.views, findings, &summary.since)))
 }
 
-fn verdict(views: &Views, mut findings: Vec<Finding>, since: &Troubles) -> Markup {
+fn verdict(views: &Views, mut findings: Vec<Finding>, since: &Troubles) -> Html {
     findings.sort_by_key(|it| it.severity);
     if let Some(outage) = outage_notice(views, &findings) {
         return html! { (outage) (others(&findings, since)) };
@@ -77,7 +77,7 @@ fn verdict(views: &Views, mut findings: Vec<Finding>, since: &Troubles) -> Marku
     }
 }
 
-fn outage_notice(views: &Views, findings: &[Finding]) -> Option<Markup> {
+fn outage_notice(views: &Views, findings: &[Finding]) -> Option<Html> {
     let down = findings.iter().find(|it| it.kind == "node-down")?;
     let headline = outage::headline(views.best()?, views.trusted())?;
     Some(Tone::Broken.notice(html! {
@@ -91,7 +91,7 @@ fn outage_notice(views: &Views, findings: &[Finding]) -> Option<Markup> {
 }
 
 /// The findings below the headline. All are counted, and the first of each kind are shown.
-fn others(findings: &[Finding], since: &Troubles) -> Markup {
+fn others(findings: &[Finding], since: &Troubles) -> Html {
     let mut listed = Vec::new();
     let mut counts = BTreeMap::<&str, usize>::new();
     let mut omitted = BTreeMap::<&str, usize>::new();
@@ -194,12 +194,12 @@ fn url(finding: &Finding) -> Url {
     }
 }
 
-pub(super) fn finding(finding: &Finding) -> Markup {
+pub(super) fn finding(finding: &Finding) -> Html {
     dated(finding, &Troubles::default())
 }
 
 /// A finding, with since when its group or queue has been behind, or its node down.
-fn dated(finding: &Finding, troubles: &Troubles) -> Markup {
+fn dated(finding: &Finding, troubles: &Troubles) -> Html {
     let (trouble, since) = match &finding.place {
         Place::Group(name) => ("Behind", troubles.groups.get(name)),
         Place::Queue { topic, queue } => {
@@ -242,7 +242,7 @@ fn dated(finding: &Finding, troubles: &Troubles) -> Markup {
 }
 
 /// For instances, links replace the commands that the doctor advises.
-fn advice(finding: &Finding) -> Markup {
+fn advice(finding: &Finding) -> Html {
     let (Place::Flow(flow), [_, ..]) = (&finding.place, finding.instances.as_slice()) else {
         return parts::sentence(&finding.advice);
     };

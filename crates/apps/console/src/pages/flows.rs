@@ -7,7 +7,7 @@ mod rows;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::finding::Finding;
 use quipu_insight::{doctor, flows, queues};
@@ -63,7 +63,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     Reply::page("Flows", Refresh::MODERATE, body)
 }
 
-fn flow_row(status: &flows::Status, census: Option<&counts::Census>) -> Vec<Markup> {
+fn flow_row(status: &flows::Status, census: Option<&counts::Census>) -> Vec<Html> {
     let mut cells = counts::cells(&status.flow, census);
     for state in [FlowState::Compensated, FlowState::Failed] {
         cells.push(shown::or_unknown(census.map(|it| shown::number(it.counts.of(state)))));
@@ -167,7 +167,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page(name, Refresh::MODERATE, body)
 }
 
-fn description(version: u64, definition: &Definition) -> Markup {
+fn description(version: u64, definition: &Definition) -> Html {
     let outline = definition.outline();
     let rows = outline.iter().map(|step| {
         let undo = html! {
@@ -196,7 +196,7 @@ fn url_with(viewer: &Viewer, name: &str, value: &str) -> Url {
 }
 
 /// A state has a tab unless it is known to have no instances.
-fn tabs(viewer: &Viewer, filter: &Filter, counts: Option<&Counts>) -> Markup {
+fn tabs(viewer: &Viewer, filter: &Filter, counts: Option<&Counts>) -> Html {
     let tab = |state: &str, count: Option<u64>, is_current: bool| {
         let name = if state.is_empty() { "all" } else { state };
         let label = html! {
@@ -225,7 +225,7 @@ fn tabs(viewer: &Viewer, filter: &Filter, counts: Option<&Counts>) -> Markup {
 }
 
 /// The number of instances of a state at each step.
-fn steps(viewer: &Viewer, state: FlowState, counts: &Counts) -> Markup {
+fn steps(viewer: &Viewer, state: FlowState, counts: &Counts) -> Html {
     let mut by_step = BTreeMap::<&str, u64>::new();
     for group in counts.groups.iter().filter(|it| it.state == state) {
         if let Some(step) = group.step.as_deref() {
@@ -269,7 +269,7 @@ fn is_pickable(instance: &Summary) -> bool {
     PICK_VERBS.iter().any(|verb| accepts(instance.state, instance.is_overdue, verb))
 }
 
-async fn bulk_buttons(viewer: &Viewer, flow: &Flow, verbs: &[&str], is_for_picks: bool) -> Markup {
+async fn bulk_buttons(viewer: &Viewer, flow: &Flow, verbs: &[&str], is_for_picks: bool) -> Html {
     let url = Url::flow(flow.name()).join("send-all").keep(&viewer.query, &PARAMETERS);
     let url = url.with_flag(PICKED, is_for_picks);
     html! {
@@ -281,7 +281,7 @@ async fn bulk_buttons(viewer: &Viewer, flow: &Flow, verbs: &[&str], is_for_picks
     }
 }
 
-async fn instances(viewer: &Viewer, flow: &Flow, listed: &[Summary]) -> Markup {
+async fn instances(viewer: &Viewer, flow: &Flow, listed: &[Summary]) -> Html {
     if listed.is_empty() {
         let text = "An instance is one run of the flow.";
         let command = format!("quipu flow start {}", flow.name());
@@ -298,7 +298,7 @@ async fn instances(viewer: &Viewer, flow: &Flow, listed: &[Summary]) -> Markup {
     picks::around(bulk_buttons(viewer, flow, &verbs, true).await, table)
 }
 
-fn pager(viewer: &Viewer, listing: &Listing) -> Markup {
+fn pager(viewer: &Viewer, listing: &Listing) -> Html {
     let url = viewer.url(&PARAMETERS);
     html! {
         nav.pager aria-label="Pages" {
@@ -316,7 +316,7 @@ fn pager(viewer: &Viewer, listing: &Listing) -> Markup {
 }
 
 /// A state such as `COMPENSATION_FAILED`, for people.
-pub(super) fn state_label(state: impl ToString) -> Markup {
+pub(super) fn state_label(state: impl ToString) -> Html {
     parts::sentence(&state.to_string().to_lowercase().replace('_', " "))
 }
 
@@ -332,6 +332,6 @@ pub(super) const fn tone(state: FlowState) -> Tone {
     }
 }
 
-pub(crate) fn status(state: FlowState) -> Markup {
+pub(crate) fn status(state: FlowState) -> Html {
     tone(state).status(state_label(state))
 }

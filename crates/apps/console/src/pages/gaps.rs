@@ -1,6 +1,6 @@
 //! What a search has not covered, so that its result does not read as a complete one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::framework;
 use quipu_gateway::Result;
 use quipu_insight::doctor::transactions;
@@ -44,7 +44,7 @@ impl Gaps {
 
 /// Names the records of the topic in the path that [`selection::extent`] leaves out, although the
 /// viewer has not deselected them. Returns `None` if there are none.
-pub(crate) async fn notice(viewer: &Viewer) -> Result<Option<Markup>> {
+pub(crate) async fn notice(viewer: &Viewer) -> Result<Option<Html>> {
     let topic = &viewer.name;
     let selected = selection::partitions(viewer)?;
     let count = framework::topic(viewer.client(), topic).await?.partitions();
@@ -75,7 +75,7 @@ pub(crate) async fn notice(viewer: &Viewer) -> Result<Option<Markup>> {
 }
 
 /// A notice if an open transaction hides records of any partition of a topic, or if that is unknown.
-pub(super) async fn hidden_notice(viewer: &Viewer, topic: &str) -> Markup {
+pub(super) async fn hidden_notice(viewer: &Viewer, topic: &str) -> Html {
     match Box::pin(hidden_offsets(viewer.client(), topic, &[])).await {
         Ok(0) => html! {},
         Ok(count) => Tone::Note.notice(html! {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{GroupDescription, GroupMember, GroupPartition, TimestampMs, framework};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
@@ -159,7 +159,7 @@ fn owner<'g>(group: &'g GroupDescription, partition: &GroupPartition) -> Option<
 }
 
 /// A link to the next record that the group reads in a partition.
-fn next_record(partition: &GroupPartition, label: &str) -> Markup {
+fn next_record(partition: &GroupPartition, label: &str) -> Html {
     shown::record(
         &partition.topic,
         partition.partition,
@@ -169,7 +169,7 @@ fn next_record(partition: &GroupPartition, label: &str) -> Markup {
 }
 
 /// Why the partition with the oldest lag is behind, and what to do.
-fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) -> Markup {
+fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) -> Html {
     let idle_ms =
         worst.committed_at_ms.map(|at| u64::try_from(framework::wall().get() - at).unwrap_or(0));
 
@@ -223,7 +223,7 @@ fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) ->
     }
 }
 
-fn partition_cells(group: &GroupDescription, partition: &GroupPartition) -> Vec<Markup> {
+fn partition_cells(group: &GroupDescription, partition: &GroupPartition) -> Vec<Html> {
     let position = partition.committed.map_or_else(|| "none".to_owned(), shown::number);
     let lag = match (partition.lag, partition.lag_ms) {
         (Some(lag), Some(ms)) => groups::lag(lag, ms),
@@ -255,7 +255,7 @@ fn partition_cells(group: &GroupDescription, partition: &GroupPartition) -> Vec<
     ]
 }
 
-fn member_cells(member: &GroupMember) -> Vec<Markup> {
+fn member_cells(member: &GroupMember) -> Vec<Html> {
     let state = if member.is_connected {
         Tone::Good.status("Connected")
     } else {

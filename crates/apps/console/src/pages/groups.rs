@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
 use quipu_insight::summary::{GroupFigures, NAMED_MAX, STEP, Summary};
@@ -97,11 +97,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// One page of a summary's groups, with their trends. `topic` is for the example of an empty list.
-pub(super) async fn list_section(
-    viewer: &Viewer,
-    summary: &Summary,
-    topic: &str,
-) -> Result<Markup> {
+pub(super) async fn list_section(viewer: &Viewer, summary: &Summary, topic: &str) -> Result<Html> {
     if summary.groups.is_empty() {
         return Ok(table(summary, topic));
     }
@@ -137,7 +133,7 @@ pub(super) fn by_lag(summary: &Summary) -> Vec<(&String, &GroupFigures)> {
     groups
 }
 
-pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
+pub(super) fn table(summary: &Summary, topic: &str) -> Html {
     if summary.groups.is_empty() {
         let title = if summary.has_all_groups { "No groups yet" } else { "The groups are unknown" };
         return parts::empty(
@@ -151,7 +147,7 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
     table_of("Groups", by_lag(summary))
 }
 
-pub(super) fn table_of(label: &str, groups: Vec<(&String, &GroupFigures)>) -> Markup {
+pub(super) fn table_of(label: &str, groups: Vec<(&String, &GroupFigures)>) -> Html {
     let rows = groups.into_iter().map(|(name, group)| {
         let tone = tone(group);
         let topics = html! {
@@ -203,7 +199,7 @@ pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
 }
 
 /// The state, and since when the group has been behind.
-pub(super) fn status(group: &GroupFigures) -> Markup {
+pub(super) fn status(group: &GroupFigures) -> Html {
     let (tone, word) = state(group);
     let since = group.behind_since.filter(|_| tone == Tone::Warning);
     html! { (tone.status(word)) (history::since(word, "behind", since)) }
@@ -215,7 +211,7 @@ pub(super) fn tone(group: &GroupFigures) -> Tone {
 }
 
 /// The unread records, and the age of the oldest.
-pub(super) fn lag(records: u64, ms: u64) -> Markup {
+pub(super) fn lag(records: u64, ms: u64) -> Html {
     html! {
         span.lag.warning[records > 0 && ms >= STUCK_AFTER_MS] {
             (shown::number(records))
@@ -244,7 +240,7 @@ pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
 }
 
 /// When the group's lag will reach zero if it keeps its current [`pace`].
-pub(super) fn outlook(group: &GroupFigures) -> Markup {
+pub(super) fn outlook(group: &GroupFigures) -> Html {
     if tone(group) == Tone::Good {
         return html! { span.muted { "–" } };
     }

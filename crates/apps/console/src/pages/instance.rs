@@ -4,7 +4,7 @@ mod attempts;
 pub(crate) mod history;
 mod requests;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::TimestampMs;
 use quipu_gateway::Result;
 use quipu_insight::flows;
@@ -104,7 +104,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page(id, refresh, body)
 }
 
-fn reason(instance: &Instance) -> Markup {
+fn reason(instance: &Instance) -> Html {
     use WaitReason::{Deferred, Lost, NoWorker, QueueFull, Unknown};
     let is_stalled = instance
         .waits
@@ -139,7 +139,7 @@ fn reason(instance: &Instance) -> Markup {
     }
 }
 
-fn wait_line(instance: &Instance, wait: &Wait) -> Markup {
+fn wait_line(instance: &Instance, wait: &Wait) -> Html {
     // The headline already names the step and its failure.
     if instance.compensation_error().is_some()
         && let Some(advice) = wait.message.strip_prefix("a compensation has failed: ")
@@ -167,7 +167,7 @@ struct Lane<'i> {
 }
 
 /// The steps in the order of the definition, and then the compensations in the order of their start.
-fn steps(instance: &Instance) -> Markup {
+fn steps(instance: &Instance) -> Html {
     let attempts = attempts::of(instance);
     let axis = Axis::new(&attempts);
 
@@ -204,7 +204,7 @@ fn ending<'i>(instance: &'i Instance, step: &StepStatus) -> Option<&'i FlowEvent
     })
 }
 
-fn remarks(step: &StepStatus) -> Markup {
+fn remarks(step: &StepStatus) -> Html {
     // The id of an item, such as `stock[7]`, names its parent.
     let parent = step.parent.as_ref().filter(|_| !step.id.ends_with(']'));
     html! {
@@ -223,7 +223,7 @@ fn render_lane(
     Lane { step, is_undo }: Lane<'_>,
     all_attempts: &[Attempt<'_>],
     axis: &Axis,
-) -> Markup {
+) -> Html {
     let attempts: Vec<&Attempt<'_>> = all_attempts
         .iter()
         .filter(|attempt| attempt.step == step.id && attempt.is_undo == is_undo)

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::queues::{self, Status};
 use quipu_insight::summary::Summary;
@@ -211,7 +211,7 @@ impl Graph {
         vec![self.services(Kind::Publishers, &read), read, service_column, written, handlers]
     }
 
-    fn topic_entry(&self, name: &str) -> Markup {
+    fn topic_entry(&self, name: &str) -> Html {
         let types = Vec::from_iter(self.types.get(name).into_iter().flatten().map(String::as_str));
         let rate = self.summary.topics.get(name).and_then(|topic| topic.rate);
         html! {
@@ -229,7 +229,7 @@ impl Graph {
         }
     }
 
-    fn entry(&self, kind: Kind, name: &str, is_centre: bool) -> Markup {
+    fn entry(&self, kind: Kind, name: &str, is_centre: bool) -> Html {
         match kind {
             Kind::Topics => self.topic_entry(name),
             Kind::Handlers => self.handler_entry(name, is_centre),
@@ -242,7 +242,7 @@ impl Graph {
     }
 
     /// A service, with its most urgent queue, its slowest group and its dead letters.
-    fn handler_entry(&self, name: &str, is_centre: bool) -> Markup {
+    fn handler_entry(&self, name: &str, is_centre: bool) -> Html {
         let groups = self.groups.get(name).into_iter().flatten();
         let queue = self.queues.get(name).into_iter().flatten().min_by_key(|queue| queue.state);
         let queue_names = self.queues.get(name).into_iter().flatten().map(|queue| &queue.queue);
@@ -290,7 +290,7 @@ impl Graph {
     }
 
     /// The lines between two columns, which are centred in a height of `rows`.
-    fn lines(&self, left: &Column<'_>, right: &Column<'_>, rows: usize) -> Markup {
+    fn lines(&self, left: &Column<'_>, right: &Column<'_>, rows: usize) -> Html {
         let y = |column: &Column<'_>, name: &str| {
             let row = column.names.iter().position(|it| *it == name)?;
             Some((rows - column.names.len() + 2 * row + 1) * PITCH_PIXELS / 2)
@@ -322,7 +322,7 @@ impl Graph {
 }
 
 /// The services on one side of a topic. A phone shows them instead of the lines.
-fn neighbours(label: &str, edges: &BTreeSet<Edge>, topic: &str) -> Markup {
+fn neighbours(label: &str, edges: &BTreeSet<Edge>, topic: &str) -> Html {
     let edges = edges.iter().filter(|edge| edge.topic == topic);
     let mut services = Vec::from_iter(edges.map(|edge| edge.service.as_str()));
     let omitted = services.len().saturating_sub(ENTRIES_MAX);

@@ -1,7 +1,7 @@
 //! The nodes, the shards that they hold, and the moves in progress.
 
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{ClusterDescription, DiskUsage, NodeDescription, NodeState, ShardDescription};
 use quipu_gateway::Result;
@@ -114,7 +114,7 @@ async fn views(viewer: &Viewer, cluster: &ClusterDescription) -> Vec<ClusterDesc
     join_all(queries).await.into_iter().flatten().flatten().collect()
 }
 
-fn problems(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Markup {
+fn problems(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Html {
     let omitted_count = cluster.problems.len().saturating_sub(PROBLEMS_MAX);
     let list = Tone::Broken.notice(html! {
         @for problem in cluster.problems.iter().take(PROBLEMS_MAX) {
@@ -140,7 +140,7 @@ fn problems(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Marku
     }
 }
 
-fn disks(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Markup {
+fn disks(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Html {
     let mut rows = Vec::new();
     for node in cluster.nodes.iter().map(|node| node.node_id) {
         let view = views.iter().find(|view| view.answering_node == node);
@@ -161,7 +161,7 @@ fn disks(cluster: &ClusterDescription, views: &[ClusterDescription]) -> Markup {
     parts::table("Disks", &columns, rows)
 }
 
-fn disk_cells(node: u64, content: &str, disk: DiskUsage) -> Vec<Markup> {
+fn disk_cells(node: u64, content: &str, disk: DiskUsage) -> Vec<Html> {
     let DiskUsage { free_bytes, required_bytes, total_bytes } = disk;
     let used_bytes = total_bytes.saturating_sub(free_bytes);
     let used_percent = used_bytes.saturating_mul(100) / total_bytes.max(1);
@@ -219,7 +219,7 @@ fn node_cells(
     cluster: &ClusterDescription,
     node: &NodeDescription,
     troubles: &Troubles,
-) -> Vec<Markup> {
+) -> Vec<Html> {
     // Do not count the metadata shard, so that the figures agree with `quipu node list`.
     let data_shards = || cluster.shards.iter().filter(|it| it.shard != ShardId::METADATA.get());
     let leads = data_shards().filter(|it| it.leader == Some(node.node_id)).count();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::ClusterDescription;
 use quipu_gateway::Result;
 use quipu_insight::doctor::backups::OVERDUE_MS;
@@ -72,7 +72,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// The nodes and the last backup. The findings report why they are unknown.
-async fn cluster_figures(viewer: &Viewer) -> Markup {
+async fn cluster_figures(viewer: &Viewer) -> Html {
     let response = tokio::time::timeout(CLUSTER_TIMEOUT, Box::pin(viewer.admin.describe_cluster()));
     let Ok(Ok(cluster)) = response.await else {
         return html! {
@@ -98,7 +98,7 @@ async fn cluster_figures(viewer: &Viewer) -> Markup {
 }
 
 /// The groups that need attention most, and separately those that are idle.
-async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Markup> {
+async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Html> {
     let (mut idle, mut active): (Vec<_>, Vec<_>) = groups::by_lag(summary)
         .into_iter()
         .partition(|(_, group)| groups::course(group) == Course::Idle);
@@ -145,7 +145,7 @@ async fn group_lists(viewer: &Viewer, summary: &Summary) -> Result<Markup> {
     })
 }
 
-fn totals(summary: &Summary, cluster_figures: &Markup) -> Markup {
+fn totals(summary: &Summary, cluster_figures: &Html) -> Html {
     let topics = || summary.topics.values();
     let is_complete = topics().all(|topic| topic.is_complete);
     let complete = |value: String| shown::if_known(is_complete, value);
@@ -201,7 +201,7 @@ fn totals(summary: &Summary, cluster_figures: &Markup) -> Markup {
     }
 }
 
-fn last_backup(viewer: &Viewer, cluster: &ClusterDescription) -> Markup {
+fn last_backup(viewer: &Viewer, cluster: &ClusterDescription) -> Html {
     let Some(last_ms) = cluster.last_backup_ms else {
         let below = html! { @if !viewer.is_dev { (Tone::Warning.status("none to restore")) } };
         return figure("Last backup", "never", below);
@@ -217,7 +217,7 @@ fn last_backup(viewer: &Viewer, cluster: &ClusterDescription) -> Markup {
     figure("Last backup", shown::age(age), below)
 }
 
-fn dead_letters(summary: &Summary) -> Markup {
+fn dead_letters(summary: &Summary) -> Html {
     let open = Vec::from_iter(
         super::dead_letters::topics(summary)
             .into_iter()

@@ -2,7 +2,7 @@
 
 pub(crate) mod records;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::ErrorCode;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::doctor::queues::findings;
@@ -36,7 +36,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// One page of the queues of a topic, or of all.
-pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result<Markup> {
+pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result<Html> {
     let mut statuses = queues::list(&viewer.client().queues(), topic).await?;
     if statuses.is_empty() {
         let command = format!("quipu queue create reviews --topic {}", topic.unwrap_or("TOPIC"));
@@ -96,7 +96,7 @@ pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result
 }
 
 /// See [`problems::check_reads`].
-async fn check_reads(viewer: &Viewer, statuses: &mut [Status]) -> Markup {
+async fn check_reads(viewer: &Viewer, statuses: &mut [Status]) -> Html {
     if !viewer.session.may("inspect").await {
         return html! {};
     }
@@ -211,7 +211,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::live(name, body)
 }
 
-async fn changes(viewer: &Viewer, queue: &Status) -> Markup {
+async fn changes(viewer: &Viewer, queue: &Status) -> Html {
     let Status { queue: name, topic, total, .. } = queue;
     let kind = Kind::of_queue(topic, name);
     let url = |change: &str| Url::of_queue(topic, name, change);
@@ -231,7 +231,7 @@ async fn changes(viewer: &Viewer, queue: &Status) -> Markup {
     }
 }
 
-fn oldest(queue: &Status) -> Markup {
+fn oldest(queue: &Status) -> Html {
     let topic = &queue.topic;
     let entries = queue.oldest();
     let rows = entries.iter().map(|(partition, entry)| {
@@ -258,7 +258,7 @@ fn oldest(queue: &Status) -> Markup {
     }
 }
 
-fn cells(figures: &Figures) -> Vec<Markup> {
+fn cells(figures: &Figures) -> Vec<Html> {
     let counts = figures.counts().map(|it| html! { span.muted[it == 0] { (shown::number(it)) } });
     counts.into_iter().chain(row![oldest_wait(figures), oldest_age(figures)]).collect()
 }
@@ -287,13 +287,13 @@ async fn troubles(viewer: &Viewer, queues: &[Status]) -> Troubles {
 }
 
 /// The state, and since when the queue has been behind.
-fn state_since(queue: &Status, troubles: &Troubles) -> Markup {
+fn state_since(queue: &Status, troubles: &Troubles) -> Html {
     let key = (queue.topic.clone(), queue.queue.clone());
     let since = troubles.queues.get(&key).copied().filter(|_| may_be_behind(queue));
     html! { (state(queue.state)) (history::since(queue.state.label(), "behind", since)) }
 }
 
-pub(super) fn state(state: State) -> Markup {
+pub(super) fn state(state: State) -> Html {
     let tone = match state {
         State::Full | State::NoReceiver | State::Stuck | State::Behind | State::OldRecord => {
             Tone::Warning

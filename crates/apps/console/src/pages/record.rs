@@ -1,7 +1,7 @@
 //! One record, for the side panel.
 
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Record, TopicPartition};
 use quipu_gateway::Result;
 use quipu_insight::decode::{Decoded, Form};
@@ -167,7 +167,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// The changes that make sense for a record, which need not be a dead letter.
-async fn buttons(viewer: &Viewer, letter: &DeadLetter, content: &Content<'_>) -> Result<Markup> {
+async fn buttons(viewer: &Viewer, letter: &DeadLetter, content: &Content<'_>) -> Result<Html> {
     let topic = &letter.record.topic;
     let kind = Kind::of_topic(viewer, topic).await;
     if kind == Kind::DeadLetters {
@@ -200,7 +200,7 @@ fn readable(bytes: &[u8]) -> String {
 }
 
 /// How the value was decoded.
-async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
+async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Html {
     html! {
         @match value.map(|it| &it.form) {
             None => "none: the record deletes its key",
@@ -225,7 +225,7 @@ async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
 }
 
 /// Which groups have committed a position beyond the record.
-async fn group_states(viewer: &Viewer, record: &Record) -> Result<Markup> {
+async fn group_states(viewer: &Viewer, record: &Record) -> Result<Html> {
     let groups = Summary::named(viewer.client(), &[record.topic.to_string()], &[]).await?.groups;
     let positions =
         join_all(groups.keys().take(GROUPS_MAX).map(|name| viewer.admin.fetch_offsets(name))).await;
@@ -270,7 +270,7 @@ async fn group_states(viewer: &Viewer, record: &Record) -> Result<Markup> {
 }
 
 /// What the queues have done with the record.
-async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
+async fn queues(viewer: &Viewer, record: &Record) -> Result<Html> {
     let client = viewer.client().queues();
     let event_type = record.header(TYPE_HEADER).flatten().and_then(|it| str::from_utf8(it).ok());
     let mut delivering = queues::declared(&client, Some(&record.topic)).await?;
@@ -348,7 +348,7 @@ pub(super) fn field_path(name: &str) -> String {
 
 /// Renders JSON as a tree without links to filters and columns, for JSON that is not the value of a
 /// record.
-pub(super) fn value_tree(json: &str) -> Markup {
+pub(super) fn value_tree(json: &str) -> Html {
     let value = Decoded { form: Form::Json, text: json.to_owned(), schema_error: None };
     Tree { topic: None, remaining_bytes: SHOWN_BYTES }.render(&value, Some(Json::new(json)))
 }
@@ -363,7 +363,7 @@ struct Tree {
 }
 
 impl Tree {
-    fn render(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Markup {
+    fn render(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Html {
         html! {
             @if let Some(why) = &value.schema_error {
                 (Tone::Warning.notice(html! { "The schema was not applied: " (why) }))
@@ -400,7 +400,7 @@ impl Tree {
         shown
     }
 
-    fn members(&mut self, json: Json<'_>, path: Option<&str>, depth: usize) -> Markup {
+    fn members(&mut self, json: Json<'_>, path: Option<&str>, depth: usize) -> Html {
         let mut members = Vec::new();
         json.members(&mut |name, member| {
             if self.remaining_bytes == 0 {
@@ -431,7 +431,7 @@ impl Tree {
         }
     }
 
-    fn leaf(&self, name: &str, path: &str, text: &str, kind: TextKind) -> Markup {
+    fn leaf(&self, name: &str, path: &str, text: &str, kind: TextKind) -> Html {
         html! {
             div.leaf {
                 span.muted { (name) }
@@ -450,7 +450,7 @@ impl Tree {
         }
     }
 
-    fn filter_link(&self, path: &str, text: &str) -> Markup {
+    fn filter_link(&self, path: &str, text: &str) -> Html {
         let Some(topic) = &self.topic else { return html! {} };
         if text.len() > SHORT_CHARS {
             return html! {};

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{End, ErrorCode, Start, TimestampMs, TopicDescription};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::extent::{Cursor, Extent, PARTITIONS_MAX};
@@ -101,7 +101,7 @@ impl Row {
         self.fields.iter().find(|field| field.path == path)
     }
 
-    fn cells(&self, topic: &str, columns: &[String]) -> Vec<Markup> {
+    fn cells(&self, topic: &str, columns: &[String]) -> Vec<Html> {
         let link = shown::record(topic, self.partition, self.offset, shown::time(self.time));
         let mut cells = vec![link];
         cells.extend(columns.iter().map(|column| self.cell(column, columns)));
@@ -109,7 +109,7 @@ impl Row {
         cells
     }
 
-    fn cell(&self, column: &str, columns: &[String]) -> Markup {
+    fn cell(&self, column: &str, columns: &[String]) -> Html {
         if column == "key" {
             return html! { (self.key.as_deref().unwrap_or_default()) };
         }
@@ -196,7 +196,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page(&topic.name, Refresh::Never, body)
 }
 
-async fn first_step(viewer: &Viewer, topic: &TopicDescription) -> Result<Markup> {
+async fn first_step(viewer: &Viewer, topic: &TopicDescription) -> Result<Html> {
     let reading = Box::pin(step(viewer));
     if !super::archive::is_used_by(topic) {
         return reading.await;
@@ -238,7 +238,7 @@ fn partition_options(partitions: usize) -> Vec<String> {
     options
 }
 
-fn tools(viewer: &Viewer, partitions: usize) -> Markup {
+fn tools(viewer: &Viewer, partitions: usize) -> Html {
     let terms = selection::terms(viewer);
     let chosen = viewer.text("partitions");
     let is_live = viewer.has("live");
@@ -302,7 +302,7 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
     }
 }
 
-fn order_menu(viewer: &Viewer) -> Markup {
+fn order_menu(viewer: &Viewer) -> Html {
     html! {
         form action=(viewer.path) data-submit {
             (viewer.hidden(&view_without(&["oldest"])))
@@ -314,7 +314,7 @@ fn order_menu(viewer: &Viewer) -> Markup {
     }
 }
 
-fn time_menu(viewer: &Viewer) -> Markup {
+fn time_menu(viewer: &Viewer) -> Html {
     let from = viewer.text("from");
     let until = viewer.text("until");
     let kept = view_without(&["from", "until"]);
@@ -378,7 +378,7 @@ struct Progress {
     has_gaps: bool,
 }
 
-async fn step(viewer: &Viewer) -> Result<Markup> {
+async fn step(viewer: &Viewer) -> Result<Html> {
     let filter = selection::filter(viewer)?;
     let gaps = Box::pin(super::gaps::notice(viewer)).await?;
     let mut rest = selection::extent(viewer).await?;
@@ -462,7 +462,7 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     }
 }
 
-fn table(viewer: &Viewer, columns: &[String], added: &[String], rows: &[Row]) -> Markup {
+fn table(viewer: &Viewer, columns: &[String], added: &[String], rows: &[Row]) -> Html {
     let url = Url::topic(&viewer.name).keep(&viewer.query, &view_without(&["col"]));
 
     let mut heads = vec![(html! { "Time" }, "time")];
@@ -487,7 +487,7 @@ fn table(viewer: &Viewer, columns: &[String], added: &[String], rows: &[Row]) ->
 }
 
 /// The label and the classes of a column that the viewer has not added.
-fn automatic_head(index: usize, column: &str) -> (Markup, &'static str) {
+fn automatic_head(index: usize, column: &str) -> (Html, &'static str) {
     match column {
         "key" => (html! { "Key" }, "mono"),
         "type" => (html! { "Type" }, ""),
@@ -505,8 +505,8 @@ fn live(
     progress: &Progress,
     step_offsets: u64,
     next: &Url,
-    table: &Markup,
-) -> Result<Markup> {
+    table: &Html,
+) -> Result<Html> {
     // `arrived` and `passed` carry running totals from step to step. The first step has neither,
     // and counts 0, because its records existed before the live view was opened.
     let arrived =
@@ -532,7 +532,7 @@ fn live(
     })
 }
 
-fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> Markup {
+fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Html) -> Html {
     let Progress { rest, start, newer, searched, found, reached, has_gaps } = progress;
     let page = Url::topic(&viewer.name).keep(&viewer.query, &VIEW);
     let is_first = !viewer.has("searched");

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Record, framework};
 use quipu_gateway::Result;
 use quipu_insight::extent::Extent;
@@ -120,7 +120,7 @@ impl Found {
     }
 }
 
-fn cells(store: &str, name: &str, status: &ScheduleStatus) -> Vec<Markup> {
+fn cells(store: &str, name: &str, status: &ScheduleStatus) -> Vec<Html> {
     let now_ms = framework::wall().get();
     let state = match status.next {
         Some(next) if now_ms - next.get() > OVERDUE_AFTER_MS => Tone::Warning.status("overdue"),

@@ -1,6 +1,6 @@
 //! The subjects of the schema registry, and their versions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::schemas::{SchemaFormat, VersionAt};
 use quipu_gateway::Result;
 use quipu_insight::diff;
@@ -146,7 +146,7 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// Lines that start with `+`, `-` or a space.
-pub(crate) fn lines(lines: Vec<String>) -> Markup {
+pub(crate) fn lines(lines: Vec<String>) -> Html {
     html! {
         pre.code {
             @for line in lines.iter().take(LINES_MAX) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::extent::Extent;
 use quipu_insight::filter::{Content, Filter};
@@ -180,7 +180,7 @@ async fn find_names(viewer: &Viewer, summary: &Summary) -> Result<Vec<Hit>> {
     Ok(hits.into_values().collect())
 }
 
-fn hit_link(icon_name: &str, name: &str, kind: &str, url: &Url) -> Markup {
+fn hit_link(icon_name: &str, name: &str, kind: &str, url: &Url) -> Html {
     html! {
         a.hit href=(url) {
             (icon(icon_name))
@@ -211,7 +211,7 @@ async fn search_topic(viewer: &Viewer, topic: &str, filter: &Filter) -> Result<T
 pub(super) struct TextSearch {
     /// The topics of this step that have the text, or were not searched to the end. The script
     /// joins them to those of the earlier steps.
-    rows: Vec<Vec<Markup>>,
+    rows: Vec<Vec<Html>>,
     has_found: bool,
     /// Whether a topic was not searched to the end.
     has_partial: bool,
@@ -288,7 +288,7 @@ impl TextSearch {
         Some(url)
     }
 
-    pub(super) fn into_markup(self, gaps: &Gaps) -> Markup {
+    pub(super) fn into_markup(self, gaps: &Gaps) -> Html {
         html! {
             @if !self.has_found && self.next_topic.is_none() { (self.nothing_found(gaps)) }
             @if self.has_found || self.has_partial {
@@ -301,7 +301,7 @@ impl TextSearch {
         }
     }
 
-    fn nothing_found(&self, gaps: &Gaps) -> Markup {
+    fn nothing_found(&self, gaps: &Gaps) -> Html {
         if gaps.has_denied && !self.has_readable {
             let why = "That needs the permission subscribe on their topic.";
             parts::empty("lock", "You may not search events", why, "")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::stream::Streams;
 use quipu_client::{Error, ErrorCode, Record};
 use quipu_gateway::{Problem, Result};
@@ -235,7 +235,7 @@ async fn read_rows(
     Ok(events)
 }
 
-fn event(content: &Content<'_>) -> Markup {
+fn event(content: &Content<'_>) -> Html {
     let Record { topic, partition, offset, timestamp, .. } = content.record;
     html! {
         li {
@@ -267,7 +267,7 @@ fn event(content: &Content<'_>) -> Markup {
 
 /// Shows the latest snapshot of a stream. The console cannot show the current state, because only
 /// the application has the code that applies events to it.
-async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
+async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Html {
     let store = format!("{}{SNAPSHOTS_SUFFIX}", viewer.name);
     let last = match viewer.client().streams().last(&store, stream).await {
         Ok(mut page) => page.events.pop(),
@@ -299,7 +299,7 @@ async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
     }
 }
 
-fn missing_snapshot(why: &str) -> Markup {
+fn missing_snapshot(why: &str) -> Html {
     html! {
         h2 { "Latest snapshot" }
         p.muted { (parts::sentence(why)) }

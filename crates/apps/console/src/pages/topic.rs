@@ -1,6 +1,6 @@
 //! The head of a topic's page, and its tabs except the records.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::framework::leaders;
 use quipu_client::{ConfigEntry, PartitionDescription, TopicDescription};
 use quipu_gateway::Result;
@@ -28,7 +28,7 @@ async fn summary(viewer: &Viewer) -> Result<Summary> {
 pub(super) struct TopicPage {
     pub(super) topic: TopicDescription,
     summary: Summary,
-    pub(super) head: Markup,
+    pub(super) head: Html,
 }
 
 impl TopicPage {
@@ -41,7 +41,7 @@ impl TopicPage {
     }
 }
 
-async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &Summary) -> Markup {
+async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &Summary) -> Html {
     let name = &topic.name;
     let url = Url::topic(&topic.name);
 
@@ -100,7 +100,7 @@ pub(crate) async fn figures(viewer: &Viewer) -> Result<Reply> {
     Ok(Reply::Part(figures_of(&topic, &summary(viewer).await?)))
 }
 
-fn retention_figure(topic: &TopicDescription) -> Markup {
+fn retention_figure(topic: &TopicDescription) -> Html {
     let Limits { lifetime, bytes, is_compacted } = Limits::of(topic);
     let mut limits = Vec::from_iter(lifetime.retention_ms.map(shown::period));
     limits.extend(bytes.map(|bytes| format!("{} per partition", text::bytes(bytes))));
@@ -113,7 +113,7 @@ fn retention_figure(topic: &TopicDescription) -> Markup {
     }
 }
 
-fn figures_of(description: &TopicDescription, summary: &Summary) -> Markup {
+fn figures_of(description: &TopicDescription, summary: &Summary) -> Html {
     let name = description.name.as_str();
     let Some(topic) = summary.topics.get(name) else { return html! {} };
     let complete = |value: String| shown::if_known(topic.is_complete, value);
@@ -232,7 +232,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
     Reply::live(&topic.name, body)
 }
 
-async fn partition_buttons(viewer: &Viewer, topic: &TopicDescription, kind: Kind) -> Markup {
+async fn partition_buttons(viewer: &Viewer, topic: &TopicDescription, kind: Kind) -> Html {
     let name = &topic.name;
     let add = Url::topic(name).join("add-partitions").with("total", topic.partitions.len() + 1);
     let trim = Url::topic(name).join("trim");
@@ -292,7 +292,7 @@ async fn setting_cells(
     kind: Kind,
     entry: &ConfigEntry,
     meaning: &str,
-) -> Vec<Markup> {
+) -> Vec<Html> {
     let ConfigEntry { key, value, .. } = entry;
     let setting = html! {
         strong.mono { (key) }

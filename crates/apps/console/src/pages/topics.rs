@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_insight::summary::{Summary, TopicFigures};
 use quipu_insight::{flows, text};
@@ -125,7 +125,7 @@ fn owner<'s>(name: &str, summary: &'s Summary) -> Option<&'s str> {
 }
 
 /// What needs attention in a topic, apart from a lag.
-fn trouble(name: &str, topic: &TopicFigures) -> Option<Markup> {
+fn trouble(name: &str, topic: &TopicFigures) -> Option<Html> {
     if !topic.is_complete {
         return Some(Tone::Broken.status("No leader"));
     }
@@ -137,7 +137,7 @@ fn trouble(name: &str, topic: &TopicFigures) -> Option<Markup> {
     })
 }
 
-fn title(name: &str, helpers: &[&str], summary: &Summary) -> Markup {
+fn title(name: &str, helpers: &[&str], summary: &Summary) -> Html {
     html! {
         (shown::topic(name))
         @for helper in helpers {
@@ -155,7 +155,7 @@ fn cells(
     topic: &TopicFigures,
     lag: Option<&GroupLag<'_>>,
     summary: &Summary,
-) -> Vec<Markup> {
+) -> Vec<Html> {
     let complete = |value: String| shown::if_known(topic.is_complete, value);
     let lag = if let Some(status) = trouble(name, topic) {
         status

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{SearchKey, Start, framework};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::trace::{
@@ -86,7 +86,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     reply(&id, &results)
 }
 
-fn reply(id: &str, results: &Markup) -> Result<Reply> {
+fn reply(id: &str, results: &Html) -> Result<Reply> {
     let command = format!("quipu trace --since all {}", shown::operand(id));
     let header = parts::header(Some(("Trace", "/search")), id, &command, "");
     Reply::page("Trace", Refresh::Never, html! { (header) (results) })
@@ -135,12 +135,7 @@ async fn search(
 }
 
 /// States what has not been searched yet, and what is left out.
-fn notices(
-    viewer: &Viewer,
-    next: Option<&Url>,
-    gaps: &Gaps,
-    problems: &[trace::Problem],
-) -> Markup {
+fn notices(viewer: &Viewer, next: Option<&Url>, gaps: &Gaps, problems: &[trace::Problem]) -> Html {
     html! {
         @if next.is_some() {
             p.progress {
@@ -184,7 +179,7 @@ fn notices(
     }
 }
 
-async fn found(viewer: &Viewer, report: &Report) -> Markup {
+async fn found(viewer: &Viewer, report: &Report) -> Html {
     html! {
         @if report.stopped == Some(Stop::Limit) {
             (Tone::Warning.notice(html! {
@@ -196,7 +191,7 @@ async fn found(viewer: &Viewer, report: &Report) -> Markup {
     }
 }
 
-async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
+async fn events(viewer: &Viewer, events: &[Event]) -> Html {
     let started_at = events.iter().map(|it| it.timestamp).min().expect("there are events");
     let elapsed_ms = |event: &Event| event.timestamp.get().abs_diff(started_at.get());
     let duration_ms = events.iter().map(elapsed_ms).max().unwrap_or(0);
@@ -247,7 +242,7 @@ async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
 }
 
 /// An event's type, source and topic, indented below its cause.
-fn branch(event: &Event) -> Markup {
+fn branch(event: &Event) -> Html {
     let event_type = event.r#type.as_deref().unwrap_or("(no type)");
     html! {
         div.branch {
@@ -268,7 +263,7 @@ fn branch(event: &Event) -> Markup {
     }
 }
 
-async fn state(viewer: &Viewer, event: &Event, group: &Group) -> Markup {
+async fn state(viewer: &Viewer, event: &Event, group: &Group) -> Html {
     let name = &group.group;
     let link = if group.is_queue { shown::queue(&event.topic, name) } else { shown::group(name) };
     html! {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{GroupPartition, Transaction, TransactionState};
 use quipu_gateway::Result;
 use quipu_insight::doctor::groups::STUCK_AFTER_MS;
@@ -68,7 +68,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::live("Transactions", body)
 }
 
-pub(crate) fn participants(transaction: &Transaction) -> Markup {
+pub(crate) fn participants(transaction: &Transaction) -> Html {
     let topics = transaction.topics.iter().map(|entry| {
         html! {
             (shown::topic(&entry.topic))
@@ -92,7 +92,7 @@ fn includes(transaction: &Transaction, partition: &GroupPartition) -> bool {
 }
 
 /// The oldest transaction in a partition, if it is old enough to explain a group's lag there.
-pub(super) async fn as_cause(viewer: &Viewer, partition: &GroupPartition) -> Option<Markup> {
+pub(super) async fn as_cause(viewer: &Viewer, partition: &GroupPartition) -> Option<Html> {
     let oldest = sample(&viewer.admin)
         .await
         .into_iter()

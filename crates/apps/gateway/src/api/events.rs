@@ -3,7 +3,6 @@
 //! The `id` after each write is the cursor of the next record, so a client can continue at any node.
 //! Browsers stop after an error status, so a stream waits while the cluster is unavailable.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -72,7 +71,7 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
             Ok(chunk) => chunk?,
             Err(_) => Bytes::from(KEEP_ALIVE_COMMENT),
         };
-        Some((Ok::<_, Infallible>(chunk), receiver))
+        Some((Ok::<_, !>(chunk), receiver))
     });
 
     // Without the second header, nginx holds events back until its buffer is full.

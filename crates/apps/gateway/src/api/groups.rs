@@ -179,7 +179,7 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
 
 /// The start of a group's tokens, so that a token cannot move another group by mistake.
 fn token_prefix(group: &str) -> String {
-    format!("{:.8x}.", Sha256::digest(group))
+    format!("{}.", quipu_types::hex(&Sha256::digest(group)[..4]))
 }
 
 fn check_group(name: &str) -> Result<()> {

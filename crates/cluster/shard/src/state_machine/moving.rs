@@ -1,7 +1,6 @@
 //! Applies the commands that move a partition from one shard to another (ADR
 //! `partitions-move-through-the-log`).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -147,7 +146,7 @@ impl ShardStateMachine {
         let state = PartitionCheckpoint::bare(Progress::new(start, end));
         hosted
             .partition
-            .install(state, &mut std::iter::once(Ok::<_, Infallible>(batch.clone())))
+            .install(state, &mut std::iter::once(Ok::<_, !>(batch.clone())))
             .map_err(|error| failed("import into partition", partition, error))?;
 
         let progress = hosted.partition.progress();
@@ -240,7 +239,7 @@ impl ShardStateMachine {
 
         hosted
             .partition
-            .install(state, &mut std::iter::empty::<Result<ValidatedBatch, Infallible>>())
+            .install(state, &mut std::iter::empty::<Result<ValidatedBatch, !>>())
             .map_err(|error| failed("adopt partition", partition, error))?;
         if quipu_failpoint::is_planted("plant.move.producers-lost") {
             hosted.partition.forget_producers();

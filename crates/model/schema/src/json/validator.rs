@@ -9,7 +9,7 @@ use std::thread;
 
 use jsonschema::error::ValidationErrorKind;
 use jsonschema::{Draft, PatternOptions, ValidationError, ValidationOptions};
-use jsonschema_regex::{Search, search_form, to_rust_regex};
+use jsonschema_regex::{Search, search_form, to_standard_regex};
 use serde_json::{Map, Value, json};
 
 use super::graph::{ANY, Argument, Graph, Id, NOTHING, Node, Types};
@@ -133,7 +133,7 @@ pub(super) fn library_compiles(pattern: &str) -> bool {
 /// Whether the pattern only repeats one character class, as `^.{1,5000}$` does. `jsonschema` then
 /// counts characters instead of running an automaton.
 fn is_repeated_class(pattern: &str) -> bool {
-    to_rust_regex(pattern)
+    to_standard_regex(pattern)
         .is_ok_and(|it| matches!(search_form(pattern, &it), Some(Search::RepeatedClass(_))))
 }
 

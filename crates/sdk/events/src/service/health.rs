@@ -4,7 +4,6 @@
 //! the dependencies of a service small and bounds the memory that callers can use.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,8 +59,8 @@ pub async fn serve(
     listener: Option<TcpListener>,
     state: impl Fn() -> Readiness + Clone + Send + 'static,
     metrics: Option<Render>,
-) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+) -> ! {
+    let Some(listener) = listener else { std::future::pending().await };
     let mut connections = VecDeque::new();
     loop {
         let Ok((socket, _)) = listener.accept().await else {

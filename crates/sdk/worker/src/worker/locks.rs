@@ -4,7 +4,6 @@
 //! meanwhile. An unreachable leader therefore delays only its own partitions.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -150,7 +149,7 @@ impl Locks {
     }
 
     /// Sends verdicts and renewals until the future is dropped.
-    pub(super) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> ! {
         let mut calls = FuturesUnordered::new();
         loop {
             let renew_at = {

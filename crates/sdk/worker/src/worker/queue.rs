@@ -2,7 +2,6 @@
 //! attempt per delivery and reports its verdict.
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,7 +120,7 @@ where
         receiver: &mut Receiver,
         running: &mut InProgress<'a>,
         received: &mut VecDeque<Locked>,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         let needs_handler = |locked: &&Locked| !locked.is_exhausted;
         let mut ahead = 0;
         loop {
@@ -353,7 +352,7 @@ async fn report_connection(
     mut receiver: watch::Receiver<ConnectionState>,
     mut client: watch::Receiver<ConnectionState>,
     on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
-) -> Infallible {
+) -> ! {
     let connected = ConsumerState::Stable { epoch: 0 };
     let state = watch::Sender::new(connected.clone());
     on_joined(state.subscribe());
@@ -361,7 +360,7 @@ async fn report_connection(
         tokio::select! {
             Ok(()) = receiver.changed() => {}
             Ok(()) = client.changed() => {}
-            else => return std::future::pending().await,
+            else => std::future::pending::<()>().await,
         }
 
         let is_connected =

@@ -1,7 +1,6 @@
 //! The services that run rules: one for the topics, and one for the ticks of schedules.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, Weak};
 
 use futures::FutureExt;
@@ -200,7 +199,7 @@ impl Orchestrator {
     }
 
     /// Stores the ticks of the current rules. Cancel-safe.
-    async fn store_ticks(&self) -> Infallible {
+    async fn store_ticks(&self) -> ! {
         let mut edits = self.handler.rules.subscribe();
         loop {
             let rules = Arc::clone(&edits.borrow_and_update());

@@ -1,7 +1,6 @@
 //! The table of methods. The type of a handler's request determines its path.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::ready;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -155,10 +154,10 @@ impl<N: NamedService> NamedService for MethodService<N> {
 
 impl<N> Service<http::Request<Body>> for MethodService<N> {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<http::Response<Body>, !>>;
 
-    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut task::Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -1,6 +1,5 @@
 //! The partition as a whole.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use quipu_disk::{Faults, FaultyDisk};
@@ -174,7 +173,7 @@ fn deduplication_outlives_the_segments_a_restart_and_a_snapshot() {
     let mut restarted =
         Partition::open(&env(&disk.power_cut(), 1000), id(), state.clone()).unwrap();
     let mut copy = new_partition(&faulty(60));
-    copy.install(state, &mut std::iter::empty::<Result<_, Infallible>>()).unwrap();
+    copy.install(state, &mut std::iter::empty::<Result<_, !>>()).unwrap();
     for replica in [&mut partition, &mut restarted, &mut copy] {
         for (n, batch) in [(0, &first), (1, &second)] {
             let again = replica.apply_append(epoch(3), batch).unwrap().unwrap();
@@ -294,7 +293,7 @@ fn a_snapshot_that_does_not_fit_is_refused() {
         .map(|bytes| ValidatedBatch::parse(bytes).unwrap())
         .collect();
     let install = |partition: &mut Partition, batches: &[ValidatedBatch]| {
-        let mut batches = batches.iter().cloned().map(Ok::<_, Infallible>);
+        let mut batches = batches.iter().cloned().map(Ok::<_, !>);
         partition.install(state.clone(), &mut batches)
     };
     for wrong in [&stored[1..], &stored[..9], &[stored[0].clone(), stored[2].clone()]] {

@@ -22,7 +22,7 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
     let [calls, damages] = parts(input);
     let life = Life::of(&calls[..calls.len().min(CALLS_MAX)]);
     let whole = damages.len() < DAMAGE_BYTES;
-    for damage in damages.chunks_exact(DAMAGE_BYTES).take(DAMAGES_MAX) {
+    for damage in damages.as_chunks::<DAMAGE_BYTES>().0.iter().take(DAMAGES_MAX) {
         corrupt(&life.disk, damage);
     }
     match open(&life.disk) {

@@ -18,7 +18,7 @@ const DAMAGES_MAX: usize = 8;
 /// The input is a list of corruptions.
 pub(crate) fn run(input: &[u8]) -> Verdict {
     let written = written();
-    let damages = input.chunks_exact(DAMAGE_BYTES).take(DAMAGES_MAX);
+    let damages = input.as_chunks::<DAMAGE_BYTES>().0.iter().take(DAMAGES_MAX);
     let is_whole = damages.len() == 0;
     damages.for_each(|damage| corrupt(&written, damage));
     match open(&written.disk, Offset::ZERO, written.end) {

@@ -59,10 +59,8 @@ fn check(parts: &[&[u8]; 5]) -> Verdict {
 /// Parses the numbers of a checkpoint, accepting only values that a validated checkpoint could
 /// have.
 fn places_of(bytes: &[u8]) -> Option<(Offset, LogEnd)> {
-    let numbers: Vec<u64> = bytes
-        .chunks_exact(8)
-        .map(|chunk| u64::from_be_bytes(chunk.try_into().expect("eight bytes")))
-        .collect();
+    let numbers: Vec<u64> =
+        bytes.as_chunks::<8>().0.iter().map(|chunk| u64::from_be_bytes(*chunk)).collect();
     let [log_start, segment, bytes, next] = numbers[..] else { return None };
     let is_lawful = segment <= next && (segment == next) == (bytes == 0);
     if !is_lawful || log_start > next || next > OFFSET_MAX {

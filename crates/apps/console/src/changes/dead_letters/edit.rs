@@ -6,7 +6,7 @@
 
 use axum::http::StatusCode;
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{CORRELATION_ID, Record, RecordHeader, Start, TimestampMs, TopicId};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::{Decoded, Form, Resolved};
@@ -241,7 +241,7 @@ impl Edit<'_> {
 }
 
 /// The value, and the headers other than those that describe the failure.
-fn whole(event: &Record, value: &Decoded) -> Markup {
+fn whole(event: &Record, value: &Decoded) -> Html {
     let headers = event.headers.iter().filter(|it| !it.key().starts_with("quipu-dlq-"));
     html! {
         dl {

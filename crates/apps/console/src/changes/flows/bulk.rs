@@ -3,7 +3,7 @@
 //! The preview's form lists them, so an instance that matches only later never gets the verb.
 
 use futures::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Error, ErrorCode};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::flows::effect_in;
@@ -62,7 +62,7 @@ struct Bulk<'a> {
     flow: &'a Flow,
     filter: Filter,
     verb: Verb,
-    carried: &'a Markup,
+    carried: &'a Html,
 }
 
 /// An instance in a preview.
@@ -75,7 +75,7 @@ struct Target {
 
 impl Bulk<'_> {
     /// The instances that match, and a notice if there are more.
-    async fn matching(&self) -> Result<(Vec<Target>, Markup)> {
+    async fn matching(&self) -> Result<(Vec<Target>, Html)> {
         let listing = self.flow.list(&self.filter, None, INSTANCES_MAX).await?;
         let notice = html! {
             @if listing.cursor.is_some() {
@@ -96,7 +96,7 @@ impl Bulk<'_> {
     }
 
     /// The checked instances whose state allows the verb, and a notice that names the others.
-    async fn picked(&self) -> Result<(Vec<Target>, Markup)> {
+    async fn picked(&self) -> Result<(Vec<Target>, Html)> {
         let keys = picks::picked(self.viewer);
         let verb = self.verb.name();
         if keys.len() > ROWS || !PICK_VERBS.contains(&verb) {
@@ -293,7 +293,7 @@ impl Tally {
         }
     }
 
-    fn fields(&self) -> Markup {
+    fn fields(&self) -> Html {
         html! {
             (hidden("sent", self.sent))
             (hidden("unanswered", self.unanswered))
@@ -303,7 +303,7 @@ impl Tally {
         }
     }
 
-    fn text(&self) -> Markup {
+    fn text(&self) -> Html {
         html! {
             p { "Sent to " (shown::counted(self.sent, "instance")) "." }
             @if self.unanswered > 0 {

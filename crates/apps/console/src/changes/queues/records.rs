@@ -4,7 +4,7 @@
 //! holds their state: `span` lists the records that remain, and `done` and `skipped` count the others.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::ErrorCode;
 use quipu_client::queue::{Queue, QueueEntryState, ReviseOutcome, Span, UnsettledRecord};
 use quipu_gateway::{Problem, Result};
@@ -170,7 +170,7 @@ impl<'v> Work<'v> {
         }
     }
 
-    fn preview(&self, notice: &Markup) -> Outcome {
+    fn preview(&self, notice: &Html) -> Outcome {
         if self.spans.is_empty() {
             let text = html! { p { "No record would change." } (self.skipped_note()) };
             return Outcome::Preview(text, None);
@@ -265,7 +265,7 @@ impl<'v> Work<'v> {
         shown::counted(lengths.fold(0, u64::saturating_add), "record")
     }
 
-    fn summary(&self) -> Markup {
+    fn summary(&self) -> Html {
         let records = shown::counted(self.done, "record");
         let text = match &self.reviser {
             Some(reviser) => reviser.summary(&records),
@@ -274,7 +274,7 @@ impl<'v> Work<'v> {
         parts::sentence(&format!("{text}."))
     }
 
-    fn skipped_note(&self) -> Markup {
+    fn skipped_note(&self) -> Html {
         html! {
             @if self.skipped > 0 {
                 p.muted {
@@ -285,7 +285,7 @@ impl<'v> Work<'v> {
         }
     }
 
-    fn state(&self) -> Markup {
+    fn state(&self) -> Html {
         html! {
             @if !self.verb.has_fields() { (self.viewer.hidden(&PARAMETERS)) }
             (id_field(&self.queue))

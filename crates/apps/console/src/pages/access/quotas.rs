@@ -1,6 +1,6 @@
 //! The quotas, each with the commands that set and delete it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::Quota;
 use quipu_gateway::Result;
 use quipu_insight::access::limits_of;
@@ -27,7 +27,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     tab(viewer, "quipu quota list", &content)
 }
 
-fn cells(quota: &Quota) -> Vec<Markup> {
+fn cells(quota: &Quota) -> Vec<Html> {
     let target = match quota.target.split_once(':') {
         Some((kind, name)) => format!("--{kind}={}", shown::quoted(name)),
         None => "--default".to_owned(),

@@ -1,6 +1,6 @@
 //! The roles with their rules, and one role.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::Role;
 use quipu_gateway::Result;
 
@@ -28,7 +28,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     tab(viewer, "quipu role list", &content)
 }
 
-fn cells(role: &Role) -> Vec<Markup> {
+fn cells(role: &Role) -> Vec<Html> {
     row![role_link(&role.name), role.allow.join(", "), role.deny.join(", ")]
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page(&name, Refresh::Never, body)
 }
 
-fn editor(viewer: &Viewer, name: &str, role: &Role) -> Markup {
+fn editor(viewer: &Viewer, name: &str, role: &Role) -> Html {
     let allow = edited(&role.allow, viewer.word("allow"), Some(&viewer.text("remove-allow")));
     let deny = edited(&role.deny, viewer.word("deny"), Some(&viewer.text("remove-deny")));
     let flags = shown::flags("allow", &allow) + &shown::flags("deny", &deny);

@@ -1,6 +1,6 @@
 //! The tokens. The valid API token that expires next comes first.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{TimestampMs, Token};
 use quipu_gateway::Result;
 use quipu_insight::access::{created_by, is_valid, token_state};
@@ -46,7 +46,7 @@ pub(super) fn table(
     viewer: &Viewer,
     mut tokens: Vec<Token>,
     administrators: &Administrators,
-) -> Result<Markup> {
+) -> Result<Html> {
     // The keys are cached, because a token may expire during the sort.
     tokens.sort_by_cached_key(|it| {
         (!is_valid(it), it.parent.is_some(), it.expires_ms.unwrap_or(i64::MAX))
@@ -64,7 +64,7 @@ fn expires_soon(token: &Token) -> bool {
     is_valid(token) && token.parent.is_none() && token.expires_ms.is_some_and(is_near)
 }
 
-fn expiry(token: &Token) -> Markup {
+fn expiry(token: &Token) -> Html {
     if !is_valid(token) {
         return Tone::Note.status(token_state(token));
     }
@@ -73,7 +73,7 @@ fn expiry(token: &Token) -> Markup {
     tone.status(format!("in {}", shown::age(end.abs_diff(wall_ms()))))
 }
 
-fn origin(token: &Token) -> Markup {
+fn origin(token: &Token) -> Html {
     html! {
         (kind(token)) " from " (shown::time(TimestampMs::new(token.created_ms)))
         " by " (created_by(token))
@@ -84,7 +84,7 @@ fn origin(token: &Token) -> Markup {
     }
 }
 
-fn action(viewer: &Viewer, token: &Token, administrators: &Administrators) -> Markup {
+fn action(viewer: &Viewer, token: &Token, administrators: &Administrators) -> Html {
     if !is_valid(token) {
         return html! {};
     }

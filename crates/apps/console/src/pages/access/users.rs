@@ -1,6 +1,6 @@
 //! The users and the user groups, and one user.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{RolesAndUsers, User, UserGroup};
 use quipu_gateway::Result;
 
@@ -49,7 +49,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     tab(viewer, "quipu user list", &content)
 }
 
-fn user_cells(user: &User) -> Vec<Markup> {
+fn user_cells(user: &User) -> Vec<Html> {
     let state = if user.is_disabled {
         Tone::Warning.status("Disabled")
     } else {
@@ -58,7 +58,7 @@ fn user_cells(user: &User) -> Vec<Markup> {
     row![user_link(&user.name), role_links(&user.roles), state]
 }
 
-fn group_cells(UserGroup { name, roles }: &UserGroup) -> Vec<Markup> {
+fn group_cells(UserGroup { name, roles }: &UserGroup) -> Vec<Html> {
     row![name, role_links(roles), parts::command(&set_command("user-group", name, roles))]
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::page(&name, Refresh::Never, body)
 }
 
-fn standing(user: Option<&User>, is_protected: bool) -> Markup {
+fn standing(user: Option<&User>, is_protected: bool) -> Html {
     let is_disabled = user.is_some_and(|it| it.is_disabled);
     let tone = if is_disabled { Tone::Warning } else { Tone::Note };
     tone.notice(html! {
@@ -139,7 +139,7 @@ fn standing(user: Option<&User>, is_protected: bool) -> Markup {
     })
 }
 
-fn recipes(name: &str, user: Option<&User>, is_enabled: bool) -> Markup {
+fn recipes(name: &str, user: Option<&User>, is_enabled: bool) -> Html {
     let command = |verb: &str| format!("quipu user {verb} {}", shown::operand(name));
     let create_token = format!("quipu token create --user={} --valid-for=90d", shown::quoted(name));
     html! {

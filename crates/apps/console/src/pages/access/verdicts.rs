@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::{Denial, Denials, Holders, PermissionHolder, TimestampMs};
 use quipu_gateway::{Problem, Result};
 use quipu_types::named;
@@ -42,7 +42,7 @@ pub(crate) async fn denials(viewer: &Viewer) -> Result<Reply> {
     tab(viewer, "quipu access denied", &content)
 }
 
-fn denial_cells(denial: &Denial) -> Vec<Markup> {
+fn denial_cells(denial: &Denial) -> Vec<Html> {
     let Denial { node, principal, address, permission, count, last_ms } = denial;
     let test = Url::new("/access/test").with("user", principal).with("permission", permission);
     let origin = format!("{address} at node {node}");
@@ -120,7 +120,7 @@ pub(crate) async fn topic(viewer: &Viewer) -> Result<Reply> {
     Reply::page(&topic.name, Refresh::Never, body)
 }
 
-async fn holders(viewer: &Viewer, verb: &str, permission: &str) -> Result<Markup> {
+async fn holders(viewer: &Viewer, verb: &str, permission: &str) -> Result<Html> {
     let Holders { users, groups, .. } = viewer.admin.list_holders(permission).await?;
     let mut title = shown::counted(users.len(), "user");
     if !groups.is_empty() {
@@ -139,7 +139,7 @@ async fn holders(viewer: &Viewer, verb: &str, permission: &str) -> Result<Markup
     })
 }
 
-fn holder_cells((name, holder): &(Markup, PermissionHolder)) -> Vec<Markup> {
+fn holder_cells((name, holder): &(Html, PermissionHolder)) -> Vec<Html> {
     let rule = html! {
         code { (holder.rule) }
         @if holder.depends_on_tenant { " " (Tone::Note.status("depends on the tenant")) }

@@ -1,6 +1,6 @@
 //! The tab History of a topic, a group and a queue: its changes in the audit log.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::audit::{Selection, Subject};
 
@@ -42,7 +42,7 @@ async fn page(viewer: &Viewer, list: &str, list_path: &str, subject: Subject) ->
     history(viewer, &head, &wanted).await
 }
 
-async fn history(viewer: &Viewer, head: &Markup, wanted: &Selection) -> Result<Reply> {
+async fn history(viewer: &Viewer, head: &Html, wanted: &Selection) -> Result<Reply> {
     let audit = Url::new("/audit").with("target", &viewer.name);
     let head = html! { (head) (omissions(&audit, wanted)) };
     Box::pin(reply(viewer, &viewer.name, &head, wanted)).await

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_events::Bus;
 use quipu_gateway::Result;
 use quipu_insight::flows;
@@ -38,7 +38,7 @@ pub(super) struct Census {
 }
 
 /// The element that loads [`part`], so that the overview does not wait for the counts.
-pub(crate) fn placeholder(summary: &Summary) -> Markup {
+pub(crate) fn placeholder(summary: &Summary) -> Html {
     let has_flows = summary.topics.keys().any(|it| flows::of_topic(it).is_some());
     html! {
         @if has_flows {
@@ -110,7 +110,7 @@ fn troubled(census: &Census) -> u64 {
     sum(&census.counts, FlowState::is_stuck) + census.counts.overdue
 }
 
-pub(super) fn unknown_notice<T>(counts: &[Option<T>]) -> Markup {
+pub(super) fn unknown_notice<T>(counts: &[Option<T>]) -> Html {
     let unknown = counts.iter().filter(|it| it.is_none()).count();
     html! {
         @if unknown > 0 {
@@ -123,7 +123,7 @@ pub(super) fn unknown_notice<T>(counts: &[Option<T>]) -> Markup {
     }
 }
 
-pub(super) fn cells(name: &str, census: Option<&Census>) -> Vec<Markup> {
+pub(super) fn cells(name: &str, census: Option<&Census>) -> Vec<Html> {
     let url = Url::flow(name);
     let link = shown::link(&url, name);
     let Some(Census { counts, waiting }) = census else {
@@ -150,7 +150,7 @@ pub(super) fn cells(name: &str, census: Option<&Census>) -> Vec<Markup> {
 }
 
 /// A number that should be 0, and otherwise links to its instances.
-fn marked(count: u64, tone: Tone, url: &Url) -> Markup {
+fn marked(count: u64, tone: Tone, url: &Url) -> Html {
     html! {
         @if count > 0 {
             a href=(url) { (tone.status(shown::number(count))) }

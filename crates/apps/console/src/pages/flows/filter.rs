@@ -1,6 +1,6 @@
 //! The parameters that select instances, for a list and for a bulk verb.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::{Problem, Result};
 use quipu_types::parse_duration;
 use quipu_workflow::Filter;
@@ -65,7 +65,7 @@ pub(super) fn is_narrowed(viewer: &Viewer) -> bool {
     FIELDS.iter().any(|(name, ..)| viewer.has(name))
 }
 
-pub(super) fn form(viewer: &Viewer) -> Markup {
+pub(super) fn form(viewer: &Viewer) -> Html {
     html! {
         form #filters .tools
             action=(viewer.path)

@@ -1,7 +1,7 @@
 //! The table of a flow's instances.
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::TimestampMs;
 use quipu_workflow::{Flow, FlowState, Summary};
 use tokio::time::{Instant, timeout_at};
@@ -30,10 +30,10 @@ pub(super) async fn table(
     flow: &Flow,
     instances: &[Summary],
     has_picks: bool,
-) -> Markup {
+) -> Html {
     let deadline = Instant::now() + COUNT_TIMEOUT;
     let reads = instances.iter().map(|it| error_text(flow, it, deadline));
-    let errors: Vec<Markup> = stream::iter(reads).buffered(READS_IN_FLIGHT).collect().await;
+    let errors: Vec<Html> = stream::iter(reads).buffered(READS_IN_FLIGHT).collect().await;
 
     let now = viewer.client().now();
     let first_column = usize::from(!has_picks);
@@ -44,7 +44,7 @@ pub(super) async fn table(
     parts::table("Instances", &COLUMNS[first_column..], rows)
 }
 
-async fn error_text(flow: &Flow, instance: &Summary, deadline: Instant) -> Markup {
+async fn error_text(flow: &Flow, instance: &Summary, deadline: Instant) -> Html {
     if matches!(instance.state, FlowState::Pending | FlowState::Running | FlowState::Completed) {
         return html! {};
     }
@@ -57,7 +57,7 @@ async fn error_text(flow: &Flow, instance: &Summary, deadline: Instant) -> Marku
     html! { div.muted { (shown::cut(&text, ERROR_CHARS)) } }
 }
 
-fn cells(flow: &Flow, instance: &Summary, error: &Markup, now: TimestampMs) -> Vec<Markup> {
+fn cells(flow: &Flow, instance: &Summary, error: &Html, now: TimestampMs) -> Vec<Html> {
     let key = &instance.key;
     let check_box = if is_pickable(instance) && !key.contains(char::is_control) {
         picks::check_box(key, key)

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_workflow::{FlowEvent, FlowState, Instance, Purpose};
 
 use crate::parts::Tone;
@@ -100,7 +100,7 @@ impl Axis {
         format!("{:.1}%", self.positions[&time])
     }
 
-    pub(super) fn bars(&self, attempts: &[&Attempt<'_>]) -> Markup {
+    pub(super) fn bars(&self, attempts: &[&Attempt<'_>]) -> Html {
         let line = |class: &str, start: i64, end: i64, error: Option<&str>| {
             html! {
                 line
@@ -129,7 +129,7 @@ impl Axis {
     }
 
     /// The time since the first attempt, at both ends, and in the middle if the axis is to scale.
-    pub(super) fn ruler(&self) -> Markup {
+    pub(super) fn ruler(&self) -> Html {
         let mut times = self.positions.keys();
         let (Some(first), Some(last)) = (times.next(), times.next_back()) else { return html! {} };
         let length_ms = last.abs_diff(*first);
@@ -148,7 +148,7 @@ impl Axis {
         }
     }
 
-    pub(super) fn legend(&self) -> Markup {
+    pub(super) fn legend(&self) -> Html {
         let lengths =
             Vec::from_iter(self.folds.iter().map(|(start, end)| shown::age(end.abs_diff(*start))));
         html! {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_gateway::Result;
 use quipu_workflow::Entry;
 
@@ -11,7 +11,7 @@ use crate::shown;
 use crate::url::Url;
 use crate::viewer::{Refresh, Reply, Viewer};
 
-pub(super) fn tabs(viewer: &Viewer, key: &str) -> Markup {
+pub(super) fn tabs(viewer: &Viewer, key: &str) -> Html {
     let tabs = [("State", "instance"), ("History", "history")].map(|(label, segment)| Tab {
         label: html! { (label) },
         url: Url::flow(&viewer.name).join(segment).with("key", key),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_workflow::{Entry, FlowEvent, Instance};
 
 use super::TEXT_CHARS;
@@ -10,7 +10,7 @@ use crate::parts::{self, ROWS, Tone, row};
 use crate::shown;
 use crate::url::Url;
 
-pub(super) fn section(store: &str, instance: &Instance) -> Markup {
+pub(super) fn section(store: &str, instance: &Instance) -> Html {
     let answers: BTreeMap<u64, &Entry> =
         instance.history.iter().filter_map(|it| Some((it.request?, it))).collect();
 
@@ -41,7 +41,7 @@ pub(super) fn section(store: &str, instance: &Instance) -> Markup {
     }
 }
 
-fn result(instance: &Instance, answer: Option<&Entry>) -> Markup {
+fn result(instance: &Instance, answer: Option<&Entry>) -> Html {
     match answer.map(|it| &it.event) {
         Some(FlowEvent::RequestRejected { error, .. }) => html! {
             (Tone::Warning.status("rejected")) " " (shown::cut(error, TEXT_CHARS))

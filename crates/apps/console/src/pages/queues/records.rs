@@ -1,6 +1,6 @@
 //! The unsettled records of a queue, by state, key and position.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quipu_client::TimestampMs;
 use quipu_client::queue::{EntryState, Queue, UnsettledRecord};
 use quipu_gateway::Result;
@@ -28,7 +28,7 @@ const COLUMNS: [&str; 7] = [
 
 /// One request's part of a search.
 struct Step {
-    rows: Vec<Vec<Markup>>,
+    rows: Vec<Vec<Html>>,
     /// The rows of the page, including those of earlier steps.
     count: usize,
     /// The first position that is not searched.
@@ -109,7 +109,7 @@ async fn search(viewer: &Viewer, queue: &Queue) -> Result<Step> {
     Ok(Step { rows, count, next: scan.next_position() })
 }
 
-fn cells(queue: &Queue, partition: u32, record: &UnsettledRecord) -> Vec<Markup> {
+fn cells(queue: &Queue, partition: u32, record: &UnsettledRecord) -> Vec<Html> {
     let position = format!("{partition}@{}", record.offset);
     let key = record.key.as_deref().unwrap_or_default();
     let label = shown::cut(&String::from_utf8_lossy(key), 80);
@@ -130,7 +130,7 @@ fn cells(queue: &Queue, partition: u32, record: &UnsettledRecord) -> Vec<Markup>
     ]
 }
 
-fn filters(viewer: &Viewer) -> Markup {
+fn filters(viewer: &Viewer) -> Html {
     let states = std::iter::once("").chain(STATES.map(|(name, _)| name));
     let tabs = states.map(|state| Tab {
         label: parts::sentence(if state.is_empty() { "all" } else { state }),
@@ -163,7 +163,7 @@ async fn buttons(
     queue: &Queue,
     state: Option<EntryState>,
     parameters: &[&str],
-) -> Markup {
+) -> Html {
     let Queue { name, topic, .. } = queue;
     let url =
         |verb: &str| Url::new("/queues").join(name).join(verb).keep(&viewer.query, parameters);

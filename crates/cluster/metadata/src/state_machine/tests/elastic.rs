@@ -116,7 +116,7 @@ fn an_invalid_placement_is_refused_without_effect() {
     for (wrong, message) in cases {
         for command in [
             Command::MoveReplicas(wrong.clone()),
-            Command::PlanMoves(PlannedMoves { moves: vec![wrong.clone()], at_once: 1 }),
+            Command::PlanMoves(PlannedMoves { moves: vec![wrong], at_once: 1 }),
         ] {
             let refused = run(&mut state, command).expect_err(message);
             assert!(refused.to_string().contains(message), "{refused}");

@@ -290,7 +290,7 @@ impl Replica {
             for stored in handle.read(at, 700).unwrap() {
                 let batch = ValidatedBatch::parse(stored).unwrap();
                 at = batch.header().base_offset.plus(batch.record_count().into());
-                batches.push(Ok::<_, Infallible>(batch));
+                batches.push(Ok::<_, !>(batch));
             }
         }
         let state = PartitionCheckpoint::decode(&state.encode()).unwrap();
