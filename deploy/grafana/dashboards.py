@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Generates the dashboards: `dashboards.py` writes the JSON files in deploy/helm/quipu/files/dashboards,
-and `dashboards.py --check` checks that they are up to date. Needs only Python 3.11.
+and `dashboards.py --check` checks that they are up to date. Needs only Python 3.14.
 
 Cluster-wide values, which every node reports, are aggregated with max. Per-node values are summed.
 Consumer group values are summed over nodes, because only a group's coordinator reports them.

@@ -83,8 +83,7 @@ def aliases(found: list[Entry]) -> str:
     mentioned = {name for it in found for name in re.findall(r"\b[A-Z][a-z]\w+", declaration(it))}
     mentioned -= {it.definition.name for it in found}
     items = [it for it in definitions(package()) if it.name in mentioned]
-    types = [it for it in items if it.is_attribute and not isinstance(it.value, griffe.ExprCall)]
-    return "\n".join(sorted(f"{it.name} = {it.value}" for it in types))
+    return "\n".join(sorted(f"type {it.name} = {it.value}" for it in items if it.is_type_alias))
 
 
 def definitions(module: griffe.Module) -> list[griffe.Object]:
@@ -107,7 +106,7 @@ def declaration(entry: Entry) -> str:
 
 def class_declaration(cls) -> str:
     """Shows the fields of a dataclass or an enum, or a constructor that applications call."""
-    head = f"class {cls.name}({', '.join(map(str, cls.bases))})".removesuffix("()")
+    head = f"class {cls.name}{type_parameters(cls)}({', '.join(map(str, cls.bases))})".removesuffix("()")
     fields = [it for it in cls.members.values() if it.is_attribute and "property" not in it.labels]
     fields = [it for it in fields if not it.name.startswith("_")]
 
@@ -135,9 +134,19 @@ def signature(keyword: str, function) -> str:
         elif it.name not in ("self", "cls"):
             parts.append(f"{it.name}: {it.annotation}")
 
-    start, end = f"{keyword} {function.name}(", f") -> {function.returns}"
+    start, end = f"{keyword} {function.name}{type_parameters(function)}(", f") -> {function.returns}"
     line = start + ", ".join(parts) + end
     return line if len(line) <= WIDTH else "\n".join([start, *(f"    {it}," for it in parts), end])
+
+
+def type_parameters(item) -> str:
+    parts = []
+    for it in item.type_parameters:
+        stars = "**" if it.kind is griffe.TypeParameterKind.param_spec else ""
+        bound = f": {it.bound}" if it.bound else ""
+        value = f" = {it.default}" if it.default else ""
+        parts.append(f"{stars}{it.name}{bound}{value}")
+    return f"[{', '.join(parts)}]" if parts else ""
 
 
 def default(function, parameter):

@@ -71,8 +71,8 @@ def install_wheel(scratch: Path, tools: str) -> Path:
 
 outcome = Outcome("the suite of the Python package")
 with outcome.attempt():
-    if sys.version_info < (3, 11):
-        raise CannotRun("the package needs Python 3.11 or later")
+    if sys.version_info < (3, 14):
+        raise CannotRun("the package needs Python 3.14 or later")
     if sys.argv[1:2] == ["--quick"]:
         run_quick(outcome, sys.argv[2:])
     else:

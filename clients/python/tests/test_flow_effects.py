@@ -26,7 +26,7 @@ def play(bus, flow, inputs):
 
 @pytest.mark.quick
 def test_only_a_rejection_and_a_deferral_are_reported_as_having_no_effect():
-    results = {kind: report_of(Outcome(kind, output="1"))["result"] for kind in get_args(Kind)}
+    results = {kind: report_of(Outcome(kind, output="1"))["result"] for kind in get_args(Kind.__value__)}
     known = {kind: it for kind, it in results.items() if it != "failed"}
     assert known == {"done": "succeeded", "rejected": "rejected", "deferred": "defer"}
 

@@ -216,7 +216,10 @@ bus.publish(["after"], topic=sys.argv[1])
 
 def test_a_fork_and_the_exit_are_silent_and_break_no_connection(cluster, bus, topic):
     bus.publish(["first"], topic=topic)
-    program = cluster.python("-Walways::ResourceWarning", "-c", FORKS, topic)
+    # Python warns of every fork in a process that has a thread.
+    program = cluster.python(
+        "-Walways::ResourceWarning", "-Wignore:This process:DeprecationWarning", "-c", FORKS, topic
+    )
     program.finish()
     assert program.read("err") == ""
     assert [it["value"][0] for it in cluster.events(topic)] == ["first", "before", "child", "exit", "after", "exit"]

@@ -305,6 +305,7 @@ def plain(body: bytes): ...
 def extra(parcel: Packed, count: int): ...
 def mixed(parcel: Packed | int): ...
 def undefined(parcel: "Missing"): ...  # noqa: F821
+def deferred(parcel: Packed | Missing): ...  # noqa: F821
 def undecodable(thread: threading.Thread): ...
 
 
@@ -319,6 +320,7 @@ MISTAKES = {
     "cannot call": lambda bus: bus.queue("q").on(extra),
     "only some members": lambda bus: bus.queue("q").on(mixed),
     "cannot read the type": lambda bus: bus.queue("q").on(undefined),
+    "define it earlier": lambda bus: bus.queue("q").on(deferred),
     "cannot decode": lambda bus: bus.queue("q").on(topic="t")(undecodable),
     "is a generator": lambda bus: bus.queue("q").on(generator),
     "is a class": lambda bus: bus.queue("q").on(Packed),

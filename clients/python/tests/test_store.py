@@ -13,7 +13,7 @@ from pydantic import BaseModel
 
 import quipu
 from quipu import Conflict, Message, QuipuError
-from quipu._stores.aggregate import snapshot_tag
+from quipu._stores.aggregate import members, snapshot_tag
 from quipu._stores.snapshot import decode_state, encode_state
 
 # The revisions that `Balance` and `Fees` have applied.
@@ -221,6 +221,13 @@ class Unannotated:
 
 class Awaiting:
     async def apply(self, event: Any): ...
+
+
+@pytest.mark.quick
+def test_an_annotation_names_its_classes_through_type_statements():
+    type Inner = Paid | int
+    type Outer = Inner | str
+    assert members(Outer) == [Paid, int, str]
 
 
 class Plain:

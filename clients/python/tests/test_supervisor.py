@@ -105,7 +105,7 @@ def wait_dead(*pids):
     def is_dead(pid):
         try:
             return ") Z " in Path(f"/proc/{pid}/stat").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return True
 
     until(f"the end of {pids}", lambda: all(map(is_dead, pids)))

@@ -83,6 +83,21 @@ def test_the_success_of_one_queue_does_not_hide_the_verdict_of_another(bus, erro
     assert Fake(bus).deliver(Due("P-1")) == verdict
 
 
+@pytest.mark.quick
+def test_annotations_may_name_what_exists_only_for_type_checkers(bus):
+    @bus.middleware
+    def note(meta: Meta) -> Missing:  # noqa: F821
+        yield
+
+    @bus.queue("bank").on
+    def pay(fee: Due, meta: Meta, session: Missing = None) -> Missing:  # noqa: F821
+        return Paid(fee.permit)
+
+    fake = Fake(bus)
+    assert fake.deliver(Due("P-1")) == "ack"
+    assert fake.published == [Paid("P-1")]
+
+
 def test_an_event_that_no_handler_gets_is_not_taken_for_handled(bus):
     @bus.queue("bank").on
     def pay(fee: Due):

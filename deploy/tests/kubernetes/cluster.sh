@@ -131,7 +131,7 @@ link_programs() {
 write_credentials() {
     openssl genrsa -out pki/sa.key 2048
     local key=(-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30)
-    openssl req "${key[@]}" -subj /CN=ca -keyout pki/ca.key -out pki/ca.crt
+    openssl req "${key[@]}" -subj /CN=ca -addext keyUsage=critical,keyCertSign -keyout pki/ca.key -out pki/ca.crt
     openssl req "${key[@]}" -subj /CN=api -CA pki/ca.crt -CAkey pki/ca.key -addext basicConstraints=CA:FALSE -keyout pki/api.key -out pki/api.crt \
         -addext subjectAltName=IP:10.200.0.1,IP:10.96.0.1,DNS:kubernetes.default.svc.cluster.local
     echo "$(openssl rand -hex 16),admin,admin,system:masters" >pki/tokens.csv

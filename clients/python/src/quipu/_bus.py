@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mappin
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, overload
 
 from pydantic import BaseModel
 
@@ -17,9 +17,9 @@ from ._events import outbox as _outbox
 from ._events.envelope import Message, Name, Record, attribute, enveloped
 from ._events.event import Meta
 from ._events.publish import Published, Publisher, all_confirmed
-from ._events.read import E, Page, Reader, Selection, Start
+from ._events.read import Page, Reader, Selection, Start
 from ._flows.definition import Definition, checked_name, span
-from ._flows.flow import Flow, Input
+from ._flows.flow import Flow
 from ._queues.queue import Order, Queue, Settings, UnknownTypes
 from ._stores.store import Store
 from ._ticket import check_ticket
@@ -27,8 +27,6 @@ from ._time import TIMEOUT, Deadline, Duration
 from ._workers.registry import Registry
 from ._workers.running import CONCURRENCY, LocalWorker, Running, are_healthy, run_worker
 from ._workers.worker import GRACE
-
-M = TypeVar("M", bound=Callable[[Meta], Iterator[object]])
 
 
 class AsyncBus:
@@ -156,7 +154,7 @@ class AsyncBus:
         check_ticket(ticket)
         await self._nodes.request("DELETE", route(ticket, root="delayed"), Deadline(timeout))
 
-    async def read(
+    async def read[E = Any](
         self,
         *classes: type[E],
         topic: str | None = None,
@@ -166,7 +164,7 @@ class AsyncBus:
         follow: bool = False,
         on_invalid: Callable[[Meta, DecodeError], None] | None = None,
         timeout: Duration = TIMEOUT,
-    ) -> AsyncGenerator[Page[E], None]:
+    ) -> AsyncGenerator[Page[E]]:
         """Yields the events of a topic in pages, without a queue. Leaving the loop or cancelling it has no effect.
 
         Store a page's `position` in one transaction with the effects of its events, and continue with `after`.
@@ -315,7 +313,7 @@ class Bus:
         return self._queues[name]
 
     @overload
-    def flow(
+    def flow[Input](
         self,
         name: str,
         input: type[Input],
@@ -383,7 +381,7 @@ class Bus:
         """The declared flows by name."""
         return self._flows
 
-    def middleware(self, function: M) -> M:
+    def middleware[M: Callable[[Meta], Iterator[object]]](self, function: M) -> M:
         """Registers a generator that takes `Meta` and yields once, around each handler and each step of a saga.
 
         It runs in the handler's thread or task, and the first one registered is the outermost. The handler's

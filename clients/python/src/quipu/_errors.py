@@ -9,7 +9,7 @@ from ._time import Duration, in_seconds
 
 log = logging.getLogger("quipu")
 
-Effect = Literal["none", "unknown"]
+type Effect = Literal["none", "unknown"]
 
 
 class QuipuError(Exception):

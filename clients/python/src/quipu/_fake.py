@@ -19,7 +19,7 @@ from ._queues.deliveries import VERDICTS
 from ._workers.job import Job, Outcome
 from ._workers.runner import run_async, run_blocking
 
-Verdict = Literal["ack", "nack", "reject", "defer"]
+type Verdict = Literal["ack", "nack", "reject", "defer"]
 
 
 class Fake:

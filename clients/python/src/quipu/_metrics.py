@@ -1,7 +1,7 @@
 """Prometheus metrics, in the default registry. `docs/reference/metrics.md` has their meanings."""
 
 import logging
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 
 from prometheus_client import REGISTRY, Counter, Gauge, Histogram
 
@@ -17,10 +17,8 @@ _BREAKER_STATES = {"closed": 0, "open": 1, "half-open": 2}
 # The name of the first bus, for the breakers that name no service.
 default_service: str | None = None
 
-M = TypeVar("M", Counter, Gauge, Histogram)
 
-
-class _Family(Generic[M]):
+class _Family[M: (Counter, Gauge, Histogram)]:
     """The series of one metric, cached because `labels` validates and takes a lock."""
 
     def __init__(self, metric: M) -> None:

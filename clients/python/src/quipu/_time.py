@@ -4,7 +4,7 @@ import math
 import time
 from datetime import UTC, datetime, timedelta
 
-Duration = float | timedelta
+type Duration = float | timedelta
 
 # The default `timeout` of every call, in seconds.
 TIMEOUT = 30.0

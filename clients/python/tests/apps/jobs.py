@@ -68,9 +68,10 @@ def in_thread(actions: list[str], meta: quipu.Meta) -> None:
                 case "hold the GIL":
                     ctypes.PyDLL(None).system(f"touch {TOPIC}.held; {wait}".encode())
                 case "use a pool":
-                    with multiprocessing.Pool(1) as pool:
-                        pool.apply(os.getpid)
-                        pool.apply_async(time.sleep, [1000])
+                    for method in ("fork", "forkserver"):
+                        with multiprocessing.get_context(method).Pool(1) as pool:
+                            pool.apply(os.getpid)
+                            pool.apply_async(time.sleep, [1000])
                 case "exit":
                     os._exit(7)
 

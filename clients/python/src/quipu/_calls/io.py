@@ -13,12 +13,9 @@ import socket
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from concurrent.futures import Future
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from .._errors import log
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class PrivateLoop(asyncio.SelectorEventLoop):
@@ -75,7 +72,7 @@ def private_loop() -> PrivateLoop:
         return process.loop
 
 
-def per_process(create: Callable[[], T]) -> Callable[[], T]:
+def per_process[T](create: Callable[[], T]) -> Callable[[], T]:
     """Caches an object that belongs to the private loop, and is used only there."""
 
     def get() -> T:
@@ -87,12 +84,12 @@ def per_process(create: Callable[[], T]) -> Callable[[], T]:
     return get
 
 
-def spawn(work: Coroutine[Any, Any, T]) -> Future[T]:
+def spawn[T](work: Coroutine[Any, Any, T]) -> Future[T]:
     """Starts background work on the private loop, without the caller's context variables."""
     return contextvars.Context().run(asyncio.run_coroutine_threadsafe, work, private_loop())
 
 
-class Handover(Generic[T]):
+class Handover[T]:
     """A task of the private loop, as another thread sees it. A cancellation waits until the task has ended."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
@@ -133,7 +130,7 @@ class Handover(Generic[T]):
         task.cancel()
 
 
-async def on_loop(work: Coroutine[Any, Any, T]) -> T:
+async def on_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs `work` on the private loop. Cancellation and Ctrl-C end it."""
     if caller.is_blocking:
         return Handover(work).block()
@@ -150,7 +147,7 @@ def is_blocking() -> bool:
     return caller.is_blocking
 
 
-def drive(call: Coroutine[Any, Any, T]) -> T:
+def drive[T](call: Coroutine[Any, Any, T]) -> T:
     """Runs a call in its blocking form."""
     check_thread()
     was_blocking = caller.is_blocking
@@ -180,7 +177,7 @@ def warn_of_blocked_loop() -> None:
     log.warning("a blocking call stalls the running event loop: await its `.aio` form", stack_info=True)
 
 
-def blocking(call: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+def blocking[**P, T](call: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
     """The blocking form of a method of `self.aio`."""
 
     @functools.wraps(call)
@@ -190,19 +187,19 @@ def blocking(call: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> Cal
     return method
 
 
-def blocking_iterator(
-    call: Callable[Concatenate[Any, P], AsyncGenerator[T, None]],
-) -> Callable[Concatenate[Any, P], Generator[T, None, None]]:
+def blocking_iterator[**P, T](
+    call: Callable[Concatenate[Any, P], AsyncGenerator[T]],
+) -> Callable[Concatenate[Any, P], Generator[T]]:
     """The blocking form of a generator of `self.aio`."""
 
     @functools.wraps(call)
-    def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+    def method(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Generator[T]:
         return drive_iterator(call(self.aio, *args, **kwargs))
 
     return method
 
 
-def drive_iterator(items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+def drive_iterator[T](items: AsyncGenerator[T]) -> Generator[T]:
     try:
         while True:
             yield drive(items.asend(None))

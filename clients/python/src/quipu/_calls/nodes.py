@@ -8,15 +8,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, lru_cache
 from json import dumps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from .._errors import QuipuError, log, unreachable
 from .._time import Deadline
 from .http import Node, Request, UntrustedError, Wire
 from .io import on_loop, sleep
-
-T = TypeVar("T")
 
 # In seconds. A node reports an unavailable cluster after 10 s, so a longer silence suggests its own failure.
 RESPONSE_WAIT = 12.0
@@ -182,7 +180,7 @@ def token_from_file() -> str:
         raise unreachable(f"QUIPU_TOKEN_FILE: {cause}", is_sent=False) from None
 
 
-async def retrying(what: str, deadline: Deadline, attempt: Callable[[], Awaitable[T]]) -> T:
+async def retrying[T](what: str, deadline: Deadline, attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeats an attempt after transient errors. If one attempt had an unknown effect, so has the last error."""
     backoff = FIRST_PAUSE
     is_unknown = False

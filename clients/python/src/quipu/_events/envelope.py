@@ -30,7 +30,7 @@ RESERVED_HEADERS = {
     "ce_type",
 }
 
-Name = str | int | UUID
+type Name = str | int | UUID
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ def text_content(text: str) -> str | dict[str, str]:
 
 
 @contextmanager
-def enveloped(messages: Iterable[Message], source: str) -> Generator[list[Record], None, None]:
+def enveloped(messages: Iterable[Message], source: str) -> Generator[list[Record]]:
     """Checks and encodes the messages. If the block raises, a repetition gets the same derived ids."""
     with ExitStack() as ids:
         yield [new_record(it, source, ids) for it in messages]

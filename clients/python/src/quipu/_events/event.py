@@ -6,14 +6,12 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pydantic_core
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
 from .._errors import DecodeError
-
-T = TypeVar("T")
 
 JSON = "application/json"
 BYTES = "application/octet-stream"
@@ -33,7 +31,7 @@ class EventType:
     version: int
 
 
-def event(
+def event[T](
     *, topic: str | None = None, key: str | None = None, name: str | None = None, version: int = 1
 ) -> Callable[[type[T]], type[T]]:
     """Declares a Pydantic model or a dataclass as a type of event. A subclass needs its own declaration.
@@ -284,6 +282,6 @@ def as_text(content: str | dict[str, str] | None) -> str:
 def as_time(text: Any) -> datetime | None:
     try:
         return datetime.fromisoformat(text)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # A publisher can state a year that `datetime` lacks.
         return None

@@ -14,7 +14,7 @@ from uuid import UUID
 from .._errors import QuipuError
 from .event import Meta
 
-Text = str | bytes | None
+type Text = str | bytes | None
 
 
 def as_uuid(data: bytes, version: int) -> str:
@@ -50,7 +50,7 @@ class DerivedIds:
         self._failed: dict[bytes, list[int]] = {}
 
     @contextmanager
-    def reserve(self, *target: Text, content: object) -> Generator[str, None, None]:
+    def reserve(self, *target: Text, content: object) -> Generator[str]:
         """Yields the first unused id for a target. A call that fails leaves its id to one with the same content.
 
         The request may have been stored, by this delivery or by another. A store would then drop any other
@@ -80,7 +80,7 @@ class Cause(NamedTuple):
     ids: DerivedIds
 
     @staticmethod
-    def of(queue: str, meta: Meta) -> "Cause":
+    def of(queue: str, meta: Meta) -> Cause:
         ids = DerivedIds(queue, meta.topic, meta.key, meta.type, meta.source, meta.id)
         return Cause(meta.id, meta.correlation_id, meta.tenant, ids)
 

@@ -22,7 +22,7 @@ BYTES_MAX = 4 << 20
 REQUESTS_MAX = 8
 
 # A position, `{"error": problem}`, or `None` for a line that had no effect and can be sent again at once.
-Result = dict[str, Any] | None
+type Result = dict[str, Any] | None
 
 
 class Destination(NamedTuple):
@@ -78,7 +78,7 @@ class Share:
     lines: list[bytes]
     deadline: Deadline
     results: asyncio.Future[list[Result]] = field(default_factory=asyncio.Future[list[Result]])
-    batch: "Batch | None" = None
+    batch: Batch | None = None
 
 
 class Batch:

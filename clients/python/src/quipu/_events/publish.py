@@ -23,7 +23,7 @@ from .lane import BYTES_MAX, RECORDS_MAX, Destination
 # How many seconds one request waits for the handling of an event.
 POLL_WAIT = 8.0
 
-Handling = Literal["handled", "not_handled", "pending", "unknown"]
+type Handling = Literal["handled", "not_handled", "pending", "unknown"]
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Published:
         raise ValueError("the event is not delayed: publish it with `after` or `at`")
 
     @staticmethod
-    def of(record: Record, stored: Mapping[str, Any] | None = None) -> "Published":
+    def of(record: Record, stored: Mapping[str, Any] | None = None) -> Published:
         """The result for a record, from the position that a node has returned."""
         stored = stored or {}
         is_duplicate = stored.get("is_duplicate", False)

@@ -4,9 +4,7 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from inspect import iscoroutinefunction
-from typing import Any, Generic, Literal
-
-from typing_extensions import TypeVar
+from typing import Any, Literal
 
 from .. import _metrics
 from .._calls.io import sleep
@@ -15,8 +13,7 @@ from .._errors import DecodeError, QuipuError, log
 from .._time import Deadline, Duration, duration, in_seconds, start_point, zoned
 from .event import Meta, declared, event, read_meta, read_value
 
-E = TypeVar("E", default=Any)
-Start = Literal["earliest", "latest"] | int | datetime
+type Start = Literal["earliest", "latest"] | int | datetime
 
 PAGE_RECORDS_MAX = 1000
 PAGE_SCHEMAS_MAX = 100
@@ -41,7 +38,7 @@ class StreamDeleted:
 
 
 @dataclass(frozen=True)
-class Page(Generic[E]):
+class Page[E = Any]:
     """Up to 1,000 events. Iterating over a page yields each event with its `Meta`.
 
     Attributes:
@@ -138,7 +135,7 @@ class Reader:
         if self.after is not None and type(self.after) is not str:
             raise TypeError(f"`after` is {self.after!r:.100}: pass the `position` of a page, or use `start`")
 
-    async def pages(self, selection: Selection) -> AsyncGenerator[Page[Any], None]:
+    async def pages(self, selection: Selection) -> AsyncGenerator[Page[Any]]:
         while True:
             response = await (self._fetch_through_outages() if self.follow else self._fetch())
             if response["after"] != self.after:

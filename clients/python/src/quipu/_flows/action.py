@@ -11,7 +11,7 @@ from .._events.event import Meta, to_json
 from .._events.ids import Cause, DerivedIds
 from .._workers.breaker import CircuitBreakerOpenError
 from .._workers.job import Outcome, failure
-from .._workers.registry import Invocation, is_async
+from .._workers.registry import Invocation, is_async, signature_of
 from .task import Task, annotations, decode
 
 # The seconds for which a task is left to the workers of another release.
@@ -28,7 +28,7 @@ class Action:
             raise TypeError(f"action {name} is a generator, so its code would not run: remove `yield`")
 
         hints = annotations(function)
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
         # A default for the task must not replace the real effect key.
         required = [
             it for it in parameters if it.default is it.empty or it.name == "task" or hints.get(it.name) is Task

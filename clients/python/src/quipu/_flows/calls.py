@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 from uuid import UUID
 
 from .._calls.io import sleep
@@ -14,9 +14,7 @@ from .definition import Definition
 from .instance import FlowState, Instance
 from .task import Signal, decode
 
-T = TypeVar("T")
-Input = TypeVar("Input")
-Key = str | int | UUID
+type Key = str | int | UUID
 
 # In seconds: the pauses between the polls of `wait`, and between its requests for the reasons.
 POLL_PAUSE_MIN = 0.02
@@ -26,7 +24,7 @@ REASONS_INTERVAL = 5.0
 LAST_POLL = 0.5
 
 
-class AsyncFlow(Generic[Input]):
+class AsyncFlow[Input]:
     """The calls of a `Flow` as coroutines. A start or a verb that is cancelled may still have been stored."""
 
     def __init__(self, client: FlowClient, definition: Definition, input_type: Any) -> None:
@@ -122,7 +120,7 @@ class AsyncFlow(Generic[Input]):
         """
         return await Watch(self._client, self._key(key), Deadline(timeout)).run()
 
-    async def signal(
+    async def signal[T](
         self,
         key: Key,
         signal: Signal[T] | str,

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from .._time import Duration, in_seconds
 
-Fields = dict[str, Any]  # With the names of the YAML form. None means the default.
+type Fields = dict[str, Any]  # With the names of the YAML form. None means the default.
 
 UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 

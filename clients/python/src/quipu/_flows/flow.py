@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from types import EllipsisType
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, cast, overload
 
 from .._calls.io import blocking, drive
 from .._calls.nodes import Nodes
@@ -17,14 +17,10 @@ from .selection import AsyncInstances, Instances
 from .source import FlowSource, handler_key
 from .task import Signal, Step
 
-T = TypeVar("T")
-Input = TypeVar("Input")
-P = ParamSpec("P")
-Function = TypeVar("Function", bound=Callable[..., object])
-OnFailure = Literal["undo", "pause", "continue"]
+type OnFailure = Literal["undo", "pause", "continue"]
 
 
-class Flow(Generic[Input]):
+class Flow[Input]:
     """A saga, as `Bus.flow` returns it. Its steps run in the order in which they are declared.
 
     A worker applies these steps if the flow does not exist, or on `quipu dev`. Any later version needs
@@ -60,10 +56,10 @@ class Flow(Generic[Input]):
         self._definition.time_scale = factor
 
     @overload
-    def step(self, function: Callable[Concatenate[Input, P], T], /) -> Step[Input, P, T]: ...
+    def step[**P, T](self, function: Callable[Concatenate[Input, P], T], /) -> Step[Input, P, T]: ...
 
     @overload
-    def step(
+    def step[**P, T](
         self,
         /,
         *,
@@ -147,7 +143,7 @@ class Flow(Generic[Input]):
         return decorate if function is None else decorate(function)
 
     @overload
-    def expect(
+    def expect[T](
         self,
         signal: str,
         data: type[T],
@@ -253,10 +249,10 @@ class Flow(Generic[Input]):
         self._add(fields, parallel)
 
     @overload
-    def action(self, name: str | None = None, /) -> Callable[[Function], Function]: ...
+    def action[Function: Callable[..., object]](self, name: str | None = None, /) -> Callable[[Function], Function]: ...
 
     @overload
-    def action(self, function: Function, /) -> Function: ...
+    def action[Function: Callable[..., object]](self, function: Function, /) -> Function: ...
 
     def action(self, name: Any = None, /) -> Any:
         """Decorates an action or a compensation of a YAML definition, or of an earlier version. It adds no step.
@@ -267,7 +263,7 @@ class Flow(Generic[Input]):
         if callable(name):
             return self.action()(name)
 
-        def decorate(function: Function) -> Function:
+        def decorate[Function: Callable[..., object]](function: Function) -> Function:
             self._register(function, name)
             return function
 

@@ -1,7 +1,7 @@
 """Lists, counts and steers the instances of a flow that match a filter."""
 
 import builtins
-from typing import Any, TypeVar
+from typing import Any
 
 from .._calls.io import blocking
 from .._errors import QuipuError, log
@@ -10,8 +10,6 @@ from .._time import TIMEOUT, Deadline, Duration
 from .client import FlowClient, encode, signal_arguments
 from .instance import BulkResult, FlowState, InstanceSummary
 from .task import Signal, decode
-
-T = TypeVar("T")
 
 LIST_PAGE = 1000
 # A node sends to this many instances concurrently, so a page is as quick as one verb.
@@ -46,7 +44,7 @@ class AsyncInstances:
         counts = await self._client.get(Deadline(timeout), "counts", params=self._filters)
         return sum(it["count"] for it in counts["groups"] if version in (None, it["version"]))
 
-    async def signal(
+    async def signal[T](
         self, signal: Signal[T] | str, data: T | None = None, *, id: str | None = None, timeout: Duration = TIMEOUT
     ) -> BulkResult:
         """Sends `Flow.signal` to each unfinished instance."""

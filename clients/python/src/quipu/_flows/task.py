@@ -6,7 +6,7 @@ import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import GenericAlias
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_args, get_origin, get_type_hints, overload
+from typing import Any, Concatenate, get_args, get_origin, get_type_hints, overload
 
 from pydantic import ValidationError
 
@@ -15,40 +15,32 @@ from .._events.event import adapter, explain
 from .._time import Duration
 from .definition import Fields, limits
 
-T = TypeVar("T")
-Input = TypeVar("Input")
-Output_co = TypeVar("Output_co", covariant=True)
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-
 # Makes a function an action of the flow, and returns the action's name.
-Register = Callable[[Callable[..., object], str | None], str]
+type Register = Callable[[Callable[..., object], str | None], str]
 
 
-class Step(Generic[Input, P, Output_co]):
+class Step[Input, **P, Output]:
     """A function that `Flow.step` has decorated. Calling it calls only the function, as a unit test does.
 
     Attributes:
         id: The id of the step in the definition.
     """
 
-    def __init__(
-        self, function: Callable[Concatenate[Input, P], Output_co], fields: Fields, register: Register
-    ) -> None:
+    def __init__(self, function: Callable[Concatenate[Input, P], Output], fields: Fields, register: Register) -> None:
         functools.update_wrapper(self, function, updated=())
         self.id: str = fields["id"]
         self._function = function
         self._fields = fields
         self._register = register
 
-    def __call__(self, input: Input, /, *args: P.args, **kwargs: P.kwargs) -> Output_co:
+    def __call__(self, input: Input, /, *args: P.args, **kwargs: P.kwargs) -> Output:
         return self._function(input, *args, **kwargs)
 
     @overload
-    def undo(self, function: Callable[Concatenate[Input, Q], T], /) -> Callable[Concatenate[Input, Q], T]: ...
+    def undo[**Q, T](self, function: Callable[Concatenate[Input, Q], T], /) -> Callable[Concatenate[Input, Q], T]: ...
 
     @overload
-    def undo(
+    def undo[**Q, T](
         self,
         /,
         *,
@@ -103,7 +95,7 @@ class Step(Generic[Input, P, Output_co]):
 
 
 @dataclass(frozen=True)
-class Signal(Generic[T]):
+class Signal[T]:
     """A step that waits for a signal, as `Flow.expect` returns it. Pass it to `Flow.signal` and `Task.output`.
 
     Attributes:
@@ -159,13 +151,13 @@ class Task:
         return id_of(step) in self._known_outputs()
 
     @overload
-    def output(self, step: Step[Any, ..., Awaitable[T]]) -> T: ...
+    def output[T](self, step: Step[Any, ..., Awaitable[T]]) -> T: ...
 
     @overload
-    def output(self, step: Step[Any, ..., T] | Signal[T]) -> T: ...
+    def output[T](self, step: Step[Any, ..., T] | Signal[T]) -> T: ...
 
     @overload
-    def output(self, step: str, type: type[T]) -> T: ...
+    def output[T](self, step: str, type: type[T]) -> T: ...
 
     def output(self, step: Step[Any, ..., object] | Signal[Any] | str, type: Any = Any) -> Any:
         """The result of a step, with the type that its function returns, or the data of a signal.
@@ -190,16 +182,16 @@ class Task:
         return self._read(self._known_outputs(), id_of(step), type)
 
     @overload
-    def item_outputs(self, step: Step[Any, ..., Awaitable[T]]) -> list[T]: ...
+    def item_outputs[T](self, step: Step[Any, ..., Awaitable[T]]) -> list[T]: ...
 
     @overload
-    def item_outputs(self, step: Step[Any, ..., T]) -> list[T]: ...
+    def item_outputs[T](self, step: Step[Any, ..., T]) -> list[T]: ...
 
     def item_outputs(self, step: Step[Any, ..., object]) -> Any:
         """The results of a step with `for_each`, in the order of its items. It fails as `output` does."""
         return self._read(self.outputs, step.id, GenericAlias(list, (step._output_type,)))
 
-    def item(self, type: type[T]) -> T:
+    def item[T](self, type: type[T]) -> T:
         """The item to work on or to undo.
 
         Raises:
@@ -222,7 +214,7 @@ class Task:
                 outputs.pop(undone, None)
         return outputs
 
-    def _read(self, outputs: Mapping[str, Any], step_id: str, annotation: type[T] | Any) -> T | Any:
+    def _read[T](self, outputs: Mapping[str, Any], step_id: str, annotation: type[T] | Any) -> T | Any:
         if step_id not in outputs:
             raise LookupError(
                 f"step {step_id} has no output in {self.instance} (version {self.version}): check `has_output`, "
@@ -241,7 +233,7 @@ def annotations(function: Callable[..., object]) -> dict[str, Any]:
     return get_type_hints(inner if inspect.isroutine(inner) else inner.__call__, include_extras=True)
 
 
-def decode(what: str, value: object, annotation: type[T]) -> T:
+def decode[T](what: str, value: object, annotation: type[T]) -> T:
     """Validates parsed JSON by the rules for JSON, under which a strict model accepts a time as text."""
     try:
         decoded: T = adapter(annotation).validate_json(json.dumps(value))

@@ -5,7 +5,7 @@ import typing
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from functools import partial
-from types import SimpleNamespace, UnionType
+from types import SimpleNamespace
 from typing import Annotated, Any, Union, cast
 
 from .._calls.io import drive
@@ -13,9 +13,9 @@ from .._errors import DecodeError, Reject
 from .._events.event import Meta, declared, read_meta, read_value
 from .._events.ids import Cause
 from .._workers.job import DONE, Outcome
-from .._workers.registry import Invocation, name_of
+from .._workers.registry import Invocation, name_of, signature_of
 
-Publish = Callable[[Sequence[object]], Coroutine[Any, Any, object]]
+type Publish = Callable[[Sequence[object]], Coroutine[Any, Any, object]]
 
 FORM = "write `(event: MyEvent)` or `(event: MyEvent, meta: quipu.Meta)`"
 
@@ -74,7 +74,7 @@ def read_signature(function: Callable[..., object]) -> tuple[Any, bool]:
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"the handler {name} is a generator, so its code would not run: remove `yield`")
 
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     parameters = list(signature.parameters.values())
     if not parameters or parameters[0].annotation is signature.empty:
         raise TypeError(f"the handler {name} has no annotated parameter for the event: {FORM}")
@@ -109,7 +109,7 @@ def event_classes(annotation: Any) -> list[Any]:
     origin = typing.get_origin(annotation)
     if origin is Annotated:
         return event_classes(typing.get_args(annotation)[0])
-    if origin not in (Union, UnionType):
+    if origin is not Union:
         return [annotation] if declared(annotation) else []
 
     members = [event_classes(it) for it in typing.get_args(annotation)]

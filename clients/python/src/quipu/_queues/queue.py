@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Literal, Protocol, TypeVar, get_args, overload
+from typing import Any, Literal, Protocol, get_args, overload
 
 from pydantic import PydanticUserError
 
@@ -19,10 +19,8 @@ from .._workers.running import is_running
 from .deliveries import Declaration, Deliveries, describe
 from .handler import EventHandler, Publish, event_classes, read_signature
 
-F = TypeVar("F", bound=Callable[[Any], object] | Callable[[Any, Meta], object])
-
-Order = Literal["key", "none"]
-UnknownTypes = Literal["skip", "retry", "reject"]
+type Order = Literal["key", "none"]
+type UnknownTypes = Literal["skip", "retry", "reject"]
 
 HANDLER_TIMEOUT = 300.0
 # In seconds. The default pauses would use up all deliveries before a deployment has replaced the workers.
@@ -52,8 +50,8 @@ class Settings:
     unknown_types: UnknownTypes | None
 
     def __post_init__(self) -> None:
-        _check_choice("order", self.order, get_args(Order))
-        _check_choice("unknown_types", self.unknown_types, get_args(UnknownTypes))
+        _check_choice("order", self.order, get_args(Order.__value__))
+        _check_choice("unknown_types", self.unknown_types, get_args(UnknownTypes.__value__))
 
         deliveries = self.max_deliveries
         if deliveries not in (None, "unlimited") and (type(deliveries) is not int or deliveries < 1):
@@ -105,14 +103,14 @@ class Queue:
         registry.sources.append((name, self._sources))
 
     @overload
-    def on(self, function: F, /) -> F: ...
+    def on[F: Callable[[Any], object] | Callable[[Any, Meta], object]](self, function: F, /) -> F: ...
 
     @overload
-    def on(
+    def on[F: Callable[[Any], object] | Callable[[Any, Meta], object]](
         self, /, *, topic: str | NamedStore | None = None, type: str | None = None, timeout: Duration = HANDLER_TIMEOUT
     ) -> Callable[[F], F]: ...
 
-    def on(
+    def on[F: Callable[[Any], object] | Callable[[Any, Meta], object]](
         self,
         function: F | None = None,
         /,

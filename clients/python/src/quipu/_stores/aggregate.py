@@ -7,8 +7,7 @@ import json
 from concurrent.futures import Future
 from dataclasses import replace
 from functools import lru_cache
-from types import UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, TypeAliasType, Union, get_args, get_origin, get_type_hints
 
 from pydantic import PydanticUserError
 
@@ -41,9 +40,7 @@ class Aggregate:
             raise TypeError(f"{self.name} needs a method `apply(self, event)` or `apply(self, event, meta)`")
         self._takes_meta = len(parameters) == 3
 
-        annotation = event_annotation(apply, parameters[1])
-        is_union = get_origin(annotation) in (Union, UnionType)
-        self._selection = Selection(get_args(annotation) if is_union else [annotation])
+        self._selection = Selection(members(event_annotation(apply, parameters[1])))
 
     def apply(self, state: Any, record: dict[str, Any]) -> Any:
         meta = read_meta(record)
@@ -70,6 +67,15 @@ def event_annotation(apply: Any, parameter: str) -> Any:
             "name its event classes, as in `Opened | Debited`, or `Any` for JSON values"
         )
     return annotation
+
+
+def members(annotation: Any) -> list[Any]:
+    """The types that a union names, also through `type` statements. Any other type is its only member."""
+    if isinstance(annotation, TypeAliasType):
+        return members(annotation.__value__)
+    if get_origin(annotation) is Union:
+        return [it for member in get_args(annotation) for it in members(member)]
+    return [annotation]
 
 
 def snapshot_tag(cls: Any) -> str | None:

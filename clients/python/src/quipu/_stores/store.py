@@ -3,20 +3,19 @@
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from .._calls.io import blocking, blocking_iterator
 from .._calls.nodes import Nodes
 from .._errors import DecodeError, QuipuError
 from .._events.envelope import Message, Name, as_name, enveloped
 from .._events.event import Meta, declared, read_meta, read_value
-from .._events.read import E, Page, Reader, Selection, Start, is_missing
+from .._events.read import Page, Reader, Selection, Start, is_missing
 from .._time import TIMEOUT, Deadline, Duration
 from . import aggregate
 from .snapshot import Snapshot, append_snapshot, encode_state, event_at, find_snapshot
 from .stream import Expected, Stream
 
-S = TypeVar("S")
 APPEND_EVENTS_MAX = 1000
 
 
@@ -71,7 +70,7 @@ class AsyncStore:
             stored = await target.append(records, expected)
         return Appended(stored["last_revision"], [it.id for it in records], stored["is_duplicate"])
 
-    async def load(
+    async def load[S](
         self, stream: Name, cls: type[S], *, revision: int | None = None, timeout: Duration = TIMEOUT
     ) -> tuple[S, int]:
         """Folds the events of a stream into a state. It sees every append that has returned.
@@ -117,7 +116,7 @@ class AsyncStore:
             events += [(read_value(it, Any), read_meta(it)) for it in records]
         return events
 
-    async def read(
+    async def read[E = Any](
         self,
         *classes: type[E],
         after: str | None = None,
@@ -126,7 +125,7 @@ class AsyncStore:
         follow: bool = False,
         on_invalid: Callable[[Meta, DecodeError], None] | None = None,
         timeout: Duration = TIMEOUT,
-    ) -> AsyncGenerator[Page[E], None]:
+    ) -> AsyncGenerator[Page[E]]:
         """Yields the events of all streams in pages. The arguments and errors are those of `Bus.read`.
 
         Each event appears once, also after a redrive. A store that does not exist yet has no pages.

@@ -12,7 +12,7 @@ from .._events.envelope import Record
 from .._events.read import PAGE_RECORDS_MAX, is_missing
 from .._time import Deadline
 
-Expected = int | Literal["any", "exists"]
+type Expected = int | Literal["any", "exists"]
 NAME_BYTES_MAX = 200
 
 

@@ -36,7 +36,7 @@ class Exit(NamedTuple):
     """The child has no job, and will get none."""
 
 
-Message = Ready | Start | End | Ended | Exit
+type Message = Ready | Start | End | Ended | Exit
 
 
 class Channel:
@@ -47,7 +47,7 @@ class Channel:
         self._received: deque[Message] = deque()
 
     @staticmethod
-    async def open(connection: socket.socket) -> "Channel":
+    async def open(connection: socket.socket) -> Channel:
         return Channel(*await asyncio.open_unix_connection(sock=connection))
 
     def send(self, message: Message) -> None:
@@ -61,7 +61,7 @@ class Channel:
         if not self._received:
             try:
                 await self._read_batch()
-            except (EOFError, ConnectionError):
+            except EOFError, ConnectionError:
                 return None
         return self._received.popleft()
 

@@ -62,7 +62,7 @@ class Child:
         self.retired = asyncio.Event()  # It accepts no more jobs, so it needs a successor.
 
     @staticmethod
-    async def spawn(recipe: Recipe, seat: str, resources: ExitStack) -> "Child":
+    async def spawn(recipe: Recipe, seat: str, resources: ExitStack) -> Child:
         """The child is killed when `resources` closes, or when this process dies."""
         ours, theirs = socket.socketpair()
         channel = await Channel.open(ours)

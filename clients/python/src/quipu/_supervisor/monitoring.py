@@ -60,7 +60,7 @@ def read_metrics() -> bytes:
     multiprocess.MultiProcessCollector(registry)
     try:
         return generate_latest(registry)
-    except (FileNotFoundError, struct.error):  # A file is just being removed or created.
+    except FileNotFoundError, struct.error:  # A file is just being removed or created.
         return generate_latest(registry)
 
 

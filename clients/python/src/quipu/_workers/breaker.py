@@ -5,15 +5,13 @@ import threading
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from time import monotonic
-from typing import Literal, ParamSpec, TypeVar, cast
+from typing import Literal, cast
 
 from .. import _metrics
 from .._errors import Defer, Reject, log
 from .._time import Duration, in_seconds
 
-P = ParamSpec("P")
-T = TypeVar("T")
-State = Literal["closed", "open", "half-open"]
+type State = Literal["closed", "open", "half-open"]
 
 # The seconds after which a caller may ask again while the trial calls run.
 TRIAL_PAUSE = 1.0
@@ -73,7 +71,7 @@ class CircuitBreaker:
         """The state after the latest call: `closed`, `open` or `half-open`."""
         return self._state
 
-    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+    def __call__[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         """Returns a function that makes each of its calls through the breaker."""
 
         @wraps(function)
@@ -86,7 +84,7 @@ class CircuitBreaker:
 
         return cast(Callable[P, T], guarded_async) if inspect.iscoroutinefunction(function) else guarded
 
-    def call(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def call[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls the function with these arguments. Await the result of an asynchronous one.
 
         Raises:

@@ -15,7 +15,7 @@ ERROR_LENGTH_MAX = 2000
 PAUSE_MIN = 0.01
 PAUSE_MAX = 365 * 24 * 3600
 
-Kind = Literal[
+type Kind = Literal[
     "done",
     "failed",  # It uses a delivery or an attempt.
     "rejected",

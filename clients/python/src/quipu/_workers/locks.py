@@ -54,7 +54,7 @@ class LockAhead:
 class Lease:
     """Renews one lock until `release`."""
 
-    def __init__(self, source: Source, lock: Lock, on_lost: Callable[["Lease"], None]) -> None:
+    def __init__(self, source: Source, lock: Lock, on_lost: Callable[[Lease], None]) -> None:
         self.source = source
         self.lock = lock
         self.started_at = 0.0
@@ -67,7 +67,7 @@ class Lease:
         # Most jobs finish before the first renewal, and need no task.
         self._renewal: asyncio.TimerHandle | asyncio.Task[None] = self._loop.call_later(self._interval, self._start)
 
-    def set_alarm(self, seconds: float, callback: Callable[["Lease"], None]) -> None:
+    def set_alarm(self, seconds: float, callback: Callable[[Lease], None]) -> None:
         """Replaces the previous alarm."""
         if self._alarm:
             self._alarm.cancel()

@@ -5,10 +5,7 @@ from collections.abc import AsyncGenerator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any
 
 _unfinished: ContextVar[set[Future[Any]]] = ContextVar("quipu_offloaded")
 
@@ -16,7 +13,7 @@ _unfinished: ContextVar[set[Future[Any]]] = ContextVar("quipu_offloaded")
 class TrackingExecutor(ThreadPoolExecutor):
     """The default executor in a child of `quipu-worker`. An application's own loop keeps its executor."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         call = super().submit(fn, *args, **kwargs)
         if (calls := _unfinished.get(None)) is not None:
             calls.add(call)

@@ -1,6 +1,7 @@
 """What an application has registered with its bus: handlers, their sources, and middleware."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
@@ -49,7 +50,7 @@ class Registry:
         if not inspect.isgeneratorfunction(inspect.unwrap(function)):
             raise TypeError(f"the middleware {name} is not a generator: use `def`, without `async`, and `yield` once")
         try:
-            inspect.signature(function).bind(None)
+            signature_of(function).bind(None)
         except TypeError:
             raise TypeError(f"the middleware {name} must have one parameter, `meta: quipu.Meta`") from None
 
@@ -78,6 +79,11 @@ def is_async(function: object) -> bool:
     while isinstance(function, partial):
         function = function.func
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
+    """Accepts annotations with undefined names, such as those that exist only for type checkers."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def name_of(function: object) -> str:

@@ -27,7 +27,7 @@ END_TIMEOUT = 1.0
 OUTAGE_PAUSE = 5.0
 INTERRUPTED = Outcome("interrupted", "the handler was cancelled", "CancelledError")
 
-Resolve = Callable[[Awaitable[Any]], Awaitable[Any]]
+type Resolve = Callable[[Awaitable[Any]], Awaitable[Any]]
 
 
 class Interrupted(asyncio.CancelledError):

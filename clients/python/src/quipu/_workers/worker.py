@@ -146,7 +146,9 @@ class Worker:
             await asyncio.wait([receiving], timeout=patience)
 
         # If a stop cancelled the request, its locks would expire, and use deliveries.
-        return await asyncio.shield(receiving)
+        # `asyncio.shield` would log a traceback if the request fails after the stop.
+        await asyncio.wait([receiving])
+        return receiving.result()
 
     async def _receive(self, source: Source, count: int) -> bool:
         started = monotonic()

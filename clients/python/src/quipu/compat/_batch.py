@@ -16,7 +16,7 @@ from ._names import service, shared_bus
 from ._publisher import new_message
 from ._topics import new_event_id
 
-Failure = tuple[Message, QuipuError]
+type Failure = tuple[Message, QuipuError]
 
 
 class BatchEventPublisher:

@@ -52,7 +52,7 @@ class Event:
         return f"Event({self.meta.topic}/{self.meta.partition}@{self.meta.offset}, {self.payload!r})"
 
 
-Handler = Callable[[Event], object]
+type Handler = Callable[[Event], object]
 
 
 class Delivery(Event):
@@ -62,7 +62,7 @@ class Delivery(Event):
     has_ended = False
 
     @contextmanager
-    def handling(self) -> Generator[None, None, None]:
+    def handling(self) -> Generator[None]:
         try:
             yield
         except Exception:

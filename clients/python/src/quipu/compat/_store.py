@@ -2,16 +2,15 @@
 
 import inspect
 import os
+from annotationlib import Format
 from datetime import datetime
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any
 
 from quipu import Message
 
 from ._event import Event, Handler
 from ._names import shared_bus, text
-
-A = TypeVar("A")
 
 
 class EventStore:
@@ -43,7 +42,7 @@ class EventStore:
         appended = await self._store.aio.append(text(aggregate_id), [message], expected=version - 1)
         return appended.ids[0]
 
-    def rebuild_aggregate(self, aggregate_id: object, aggregate_class: type[A]) -> A:
+    def rebuild_aggregate[A](self, aggregate_id: object, aggregate_class: type[A]) -> A:
         """Calls `apply(event)` for every event, and sets `version`, which is 0 if there is none.
 
         The constructor takes nothing, or the id. `apply` changes the aggregate, or returns a new one.
@@ -100,7 +99,7 @@ class EventStore:
 
 def construct(aggregate_class: Any, aggregate_id: object) -> Any:
     try:
-        inspect.signature(aggregate_class).bind()
+        inspect.signature(aggregate_class, annotation_format=Format.FORWARDREF).bind()
     except TypeError:
         return aggregate_class(aggregate_id)
     return aggregate_class()

@@ -4,15 +4,13 @@ import atexit
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 from uuid import uuid4
 
 from quipu import Bus, Queue
 
 from ._event import Event, Handler, adapt, log
 from ._names import optional_text, queue_name, shared_bus
-
-H = TypeVar("H", bound=Handler)
 
 
 def new_event_id() -> str:
@@ -37,7 +35,7 @@ def publish(topic: str, payload: Any = None, *, event: Mapping[str, Any] | None 
         shared_bus().publish(dict(event), topic=topic, id=event_id, type=optional_text(event.get("type")))
 
 
-def subscribe(topic: str, callback: Handler | None = None) -> Callable[[H], H]:
+def subscribe[H: Handler](topic: str, callback: Handler | None = None) -> Callable[[H], H]:
     """Registers the handler of a topic for `quipu-worker FILE`. Without `callback`, it is a decorator."""
 
     def register(handler: H) -> H:

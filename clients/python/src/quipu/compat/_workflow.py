@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from quipu import Flow, FlowState, Task
 from ._event import log
 from ._names import shared_bus, text
 
-Action = Callable[[dict[str, Any], dict[str, Any]], Any]
+type Action = Callable[[dict[str, Any], dict[str, Any]], Any]
 
 
 @dataclass(kw_only=True)
@@ -59,7 +60,7 @@ class WorkflowEngine:
 
     def register_action(self, name: str, handler: Action) -> None:
         """Sets `handler(context, input_data)`. `input_data` is the context, merged with the earlier outputs."""
-        inspect.signature(handler).bind("context", "data")
+        inspect.signature(handler, annotation_format=Format.FORWARDREF).bind("context", "data")
         if name in self._actions:
             raise ValueError(f"the action {name} already has a handler: use another name")
 
