@@ -39,8 +39,8 @@ from node import QUIPU, ROOT, Fixture, Process, until
 from suite_outcome import Outcome
 
 FILES = ROOT / "benches/versus"
-NATS = "2.15.3"
-NATS_CLI = "0.5.0"
+NATS = "2.15.4"
+NATS_CLI = "0.5.1"
 RECORD_BYTES = 1024
 LARGE_BATCH_BYTES = 128 * 1024
 LARGE_BATCHES = f"batch.size={LARGE_BATCH_BYTES}"

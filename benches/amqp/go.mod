@@ -1,5 +1,5 @@
 module quipu/amqp
 
-go 1.22
+go 1.27.0
 
 require github.com/rabbitmq/amqp091-go v1.17.0

@@ -15,8 +15,8 @@ import install
 from runner import ensure
 from suite_outcome import CannotRun
 
-MODULE = "github.com/cert-manager/cert-manager@v1.21.3"
-MODULE_SUM = "h1:s5xNJPfWSiBWLAxMmXw8runfcXMVVWM4kcMpZ1OODbY="
+MODULE = "github.com/cert-manager/cert-manager@v1.22.0"
+MODULE_SUM = "h1:njxhmdsMEFv2dUChCbyZfQyFaSUXQ5g3XE/fjayFkn4="
 KINDS = ("Certificate", "Issuer")
 EXTENDED_USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
 

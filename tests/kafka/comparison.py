@@ -1,13 +1,12 @@
 """Compares the topic settings and limits of Quipu with those of Apache Kafka. java/Probe.java has the cases."""
 
 import clients
-import foreign_build
 from foreign_apache import SingleBroker
 from node import Fixture, assert_equal, until
 
 
 def tools() -> tuple[clients.Program, SingleBroker]:
-    return clients.java(foreign_build.KAFKA), SingleBroker()
+    return clients.java("4.4.0"), SingleBroker()
 
 
 def outcomes(node: Fixture, java: clients.Program) -> dict[str, str]:

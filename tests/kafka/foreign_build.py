@@ -17,7 +17,8 @@ RDKAFKA_SYS = "4.11.1+2.16.0"
 ZSTD_SYS = "2.1.2+zstd.1.5.7"
 RSKAFKA = "0.6.0"
 RSKAFKA_TESTS = ("client", "consumer", "producer", "produce_consume")
-KAFKA = "4.3.0"
+KAFKA = "4.3.1"
+CONNECT = "4.4.0"
 JOBS = os.environ.get("CARGO_BUILD_JOBS", str(os.cpu_count()))
 
 
@@ -68,7 +69,7 @@ def rskafka() -> Path:
         unused = r"^\[dev-dependencies\.(criterion|proptest|proptest-derive)\]\n(.+\n)+"
         manifest = re.sub(unused, "", (source / "Cargo.toml").read_text(), flags=re.M)
         (source / "Cargo.toml").write_text(f"{manifest}\n[workspace]\n")
-        # The locked version does not compile with Rust 1.95.
+        # The locked version does not compile with current Rust.
         require("cargo", "update", "rsasl", "--precise=2.3.1", cwd=source)
         host = re.search(r"host: (.+)", subprocess.check_output(["rustc", "-vV"], text=True))[1]
         settings = [
@@ -92,7 +93,7 @@ def rskafka() -> Path:
 
 def connect(project: str = "connect") -> list:
     """The command that starts a worker of Kafka Connect in distributed mode, with a project's connectors."""
-    jars = install.jars(HERE / project / "pom.xml", KAFKA)
+    jars = install.jars(HERE / project / "pom.xml", CONNECT)
     options = [*install.JVM, "-Xmx256m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
     return ["java", *options, "-cp", jars, "org.apache.kafka.connect.cli.ConnectDistributed"]
 

@@ -105,7 +105,7 @@ def jars(pom: Path, version: str) -> str:
 
     def resolve(directory: Path) -> None:
         options = ["-q", "-B", "-f", pom, f"-Dmaven.repo.local={CACHE}/maven", f"-Dkafka.version={version}"]
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:2.8:build-classpath"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
         environment = {**os.environ, "MAVEN_OPTS": " ".join([*JVM, os.environ.get("MAVEN_OPTS", "")])}
         require("mvn", *options, goal, f"-Dmdep.outputFile={directory}/path", env=environment)
 
@@ -120,7 +120,7 @@ def java(project: Path, version: str) -> list:
     def build(directory: Path) -> None:
         require("javac", "-version")
         flags = [f"-J{flag}" for flag in JVM]
-        subprocess.run(["javac", *flags, "-encoding", "UTF-8", "-cp", libraries, "-d", directory, *sources], check=True)
+        subprocess.run(["javac", *flags, "--release", "25", "-cp", libraries, "-d", directory, *sources], check=True)
 
     classes = cached(f"classes-{version}", [pom, *sources], build)
     return ["java", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{classes}:{libraries}"]

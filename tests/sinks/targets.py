@@ -16,7 +16,7 @@ import install
 from node import Fixture, until
 from suite_outcome import CannotRun
 
-OPENSEARCH = "3.2.0"
+OPENSEARCH = "3.6.0"
 
 
 class Receiver(BaseHTTPRequestHandler):
@@ -52,14 +52,14 @@ def receiver(certificates: Path, secret: str, status: int) -> ThreadingHTTPServe
 def java_home() -> str:
     for home in [Path(os.environ.get("JAVA_HOME", "")), *sorted(Path("/usr/lib/jvm").glob("*"))]:
         with suppress(OSError):
-            if int(re.search(r'JAVA_VERSION="(\d+)', (home / "release").read_text())[1]) >= 21:
+            if int(re.search(r'JAVA_VERSION="(\d+)', (home / "release").read_text())[1]) >= 25:
                 return str(home)
-    raise CannotRun("OpenSearch needs JDK 21 or later; set JAVA_HOME")
+    raise CannotRun("the test of OpenSearch needs JDK 25 or later; set JAVA_HOME")
 
 
 def download_opensearch(directory: Path) -> None:
     artifact = f"org.opensearch.distribution.integ-test-zip:opensearch:{OPENSEARCH}:zip"
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:2.8:copy"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy"
     install.require("mvn", "-q", "-B", goal, f"-Dartifact={artifact}", f"-DoutputDirectory={directory}", cwd=directory)
 
 

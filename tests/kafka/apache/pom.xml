@@ -6,11 +6,11 @@
   <artifactId>apache-kafka</artifactId>
   <version>0</version>
   <dependencies>
-    <!-- Prints the server's log. It is first, so that it takes precedence over other loggers. -->
+    <!-- Prints the server's log. It is first, so that Maven selects its version of slf4j-api. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
     </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>

@@ -6,6 +6,12 @@
   <artifactId>kafka-connect</artifactId>
   <version>0</version>
   <dependencies>
+    <!-- Prints the worker's log, which explains most failures. It is first, so that Maven selects its version of slf4j-api. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>2.0.20</version>
+    </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-runtime</artifactId>
@@ -15,12 +21,6 @@
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-file</artifactId>
       <version>${kafka.version}</version>
-    </dependency>
-    <!-- Prints the worker's log, which explains most failures. -->
-    <dependency>
-      <groupId>org.slf4j</groupId>
-      <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
     </dependency>
   </dependencies>
 </project>

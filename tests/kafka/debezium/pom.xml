@@ -6,6 +6,12 @@
   <artifactId>debezium</artifactId>
   <version>0</version>
   <dependencies>
+    <!-- Prints the worker's log, which explains most failures. It is first, so that Maven selects its version of slf4j-api. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-simple</artifactId>
+      <version>2.0.20</version>
+    </dependency>
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-runtime</artifactId>
@@ -14,13 +20,7 @@
     <dependency>
       <groupId>io.debezium</groupId>
       <artifactId>debezium-connector-postgres</artifactId>
-      <version>3.6.3.Final</version>
-    </dependency>
-    <!-- Prints the worker's log, which explains most failures. -->
-    <dependency>
-      <groupId>org.slf4j</groupId>
-      <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>3.8.0.Final</version>
     </dependency>
   </dependencies>
 </project>

@@ -1,6 +1,8 @@
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
+import java.io.BufferedInputStream;
 import java.io.BufferedReader;
+import java.io.ByteArrayInputStream;
 import java.io.InputStreamReader;
 import java.math.BigDecimal;
 import java.nio.ByteBuffer;
@@ -26,13 +28,7 @@ import org.apache.avro.io.DecoderFactory;
 public class Main {
     public static void main(String[] arguments) throws Exception {
         // Generated classes convert logical types in the same way.
-        GenericData data = new GenericData() {
-            // In Avro 1.12.0, the arrays for primitive types round doubles and refuse logical types.
-            @Override
-            public Object newArray(Object old, int size, Schema schema) {
-                return new ArrayList<>(size);
-            }
-        };
+        GenericData data = new GenericData();
         data.addLogicalTypeConversion(new Conversions.DecimalConversion());
         data.addLogicalTypeConversion(new Conversions.UUIDConversion());
         data.addLogicalTypeConversion(new TimeConversions.DateConversion());
@@ -51,7 +47,10 @@ public class Main {
                         reader = new GenericDatumReader<>(parse(request.get(0)), parse(request.get(1)), data);
                     }
                     byte[] bytes = HexFormat.of().parseHex(hex.asText());
-                    values.add(plain(reader.read(null, DecoderFactory.get().binaryDecoder(bytes, null))));
+                    // If Avro 1.12.2 knows the input's length, it checks an array or a map against the size of
+                    // the reader's elements, and so refuses a promotion from int to float. This stream hides it.
+                    var stream = new BufferedInputStream(new ByteArrayInputStream(bytes));
+                    values.add(plain(reader.read(null, DecoderFactory.get().binaryDecoder(stream, null))));
                 } catch (Exception error) {
                     values.add(Map.of("$error", error.toString()));
                 }
