@@ -317,6 +317,7 @@ mod tests {
             ("b", "topic: {to: y, sample: 0.1}", "such as 0.5%"),
             ("b", "topic: {to: y, sample: NaN%}", "such as 0.5%"),
             ("b", "webhook: {url: u, secret: hidden, concurrency: 0}", "1 to 256"),
+            ("b", "webhook: {url: u, secret: hidden, concurrency: '0'}", "1 to 256"),
             ("b", "webhook: {url: u, secret: hidden, reject: [200]}", "400 to 599"),
             ("b", "webhook: {uri: u, secret: hidden}", "unknown field `uri`"),
         ] {

@@ -264,6 +264,13 @@ mod tests {
     }
 
     #[test]
+    fn the_deepest_definition_is_valid_also_with_quoted_numbers() {
+        let compensation = "{action: z, attempts: '2', pauses: [1s, 1m]}";
+        let branch = format!("{{id: b, action: x, compensation: {compensation}}}");
+        Definition::parse(&format!("flow: f\nsteps: [{{id: a, parallel: [{branch}]}}]")).unwrap();
+    }
+
+    #[test]
     fn a_second_document_is_reported_without_advice_for_programmers() {
         let error = Definition::parse("flow: f\nsteps: [{id: a, action: x}]\n---\nflow: g\n")
             .unwrap_err()

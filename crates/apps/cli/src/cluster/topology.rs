@@ -354,6 +354,12 @@ policies:
     }
 
     #[test]
+    fn a_number_may_be_quoted() {
+        let quoted = FULL.replace("partitions: 12", "partitions: \"12\"");
+        assert_eq!(Topology::parse(&quoted).expect("valid").topics[0].partitions, Some(12));
+    }
+
+    #[test]
     fn a_topology_file_survives_a_round_trip() {
         let topology = Topology::parse(FULL).expect("valid");
         assert_eq!(topology.topics[0].config["min-insync"], "2", "numbers are read as strings");

@@ -43,6 +43,7 @@ const REMOVED: &[(ApiKey, i16, &[u8], &[u8])] = &[
 /// Null and empty values are omitted, because the comparison of bytes distinguishes them.
 fn fields(message: &impl Debug) -> BTreeMap<String, Vec<String>> {
     let text = format!("{message:#?}").replace("v3_and_below_", "").replace("_v3_and_below", "");
+    let text = text.replace("generation_id_or_member_epoch", "generation_id");
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     let mut path = Vec::new();
     for line in text.lines().map(|line| line.trim().trim_end_matches(',')) {

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use regex_syntax::Error;
-use regex_syntax::ast::ErrorKind;
+use regex_syntax::ast::{self, ErrorKind};
 use regex_syntax::hir::{Class, Hir, HirKind, Literal, Look, Repetition};
 
 use super::meter;
@@ -46,7 +46,7 @@ impl Pattern {
                 Err(format!("compiles to more than {PATTERN_BYTES_MAX} bytes; simplify it"))
             }
             Ok(hir) if translated.is_ok() => Ok(Self(hir)),
-            Err(Error::Parse(error)) if *error.kind() == ErrorKind::UnsupportedBackreference => {
+            Err(Error::Parse(error)) if is_backreference(&error) => {
                 Err("has a backreference, which is not supported; list the alternatives".into())
             }
             Err(Error::Parse(error)) => Err(format!("cannot be parsed: {}", error.kind())),
@@ -125,24 +125,17 @@ fn respelling(text: &str, is_in_class: bool) -> Option<(usize, &'static str)> {
         [b'\\', b'0', b'0'..=b'9', ..] => None,
         [b'\\', b'0', ..] => Some((2, r"\x00")),
         [b'\\', b'b', ..] if is_in_class => Some((2, r"\x08")),
-        // Other dialects read the first `]` of `[^]]` as a literal, and so does `jsonschema`.
-        [b'[', b'^', b']', rest @ ..] | [b'[', b']', rest @ ..] if closes_class(rest) => None,
         [b'[', b'^', b']', ..] if !is_in_class => Some((3, r"[\x00-\x{10FFFF}]")),
         [b'[', b']', ..] if !is_in_class => Some((2, r"[^\x00-\x{10FFFF}]")),
         _ => None,
     }
 }
 
-/// Whether the next square bracket that is not escaped is a closing one.
-fn closes_class(mut text: &[u8]) -> bool {
-    loop {
-        match text {
-            [b']', ..] => return true,
-            [] | [b'[', ..] => return false,
-            [b'\\', _, rest @ ..] => text = rest,
-            _ => text = &text[1..],
-        }
-    }
+/// `jsonschema_regex` translates a valid backreference to a conditional, which starts with `(?(`.
+fn is_backreference(error: &ast::Error) -> bool {
+    let rest = &error.pattern()[error.span().start.offset..];
+    let is_conditional = *error.kind() == ErrorKind::FlagUnrecognized && rest.starts_with('(');
+    is_conditional || *error.kind() == ErrorKind::UnsupportedBackreference
 }
 
 /// Whether a text that starts with `{` starts with a repetition such as `{2,5}`.

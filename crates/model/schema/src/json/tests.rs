@@ -190,7 +190,8 @@ fn a_pattern_may_have_look_around_large_counts_and_the_literals_of_ecmascript() 
         (r"^a[^]*$", "a\n]", "b"),
         (r"^(a|b[])$", "a", "b"),
         (r"^\[[^]*\]$", "[a]]", "[a"),
-        (r"^(?!b)[^]]+$", "a", "a]"),
+        (r"^[^]]+$", "a]", "a"),
+        (r"^(?!b)[^]]+$", "a]", "a"),
     ] {
         let text = parse(&json!({"pattern": pattern})).unwrap();
         assert_eq!([json!(valid), json!(1)].map(|it| verdict(&text, &it)), ["ok"; 2], "{pattern}");
