@@ -158,6 +158,6 @@ fn vote(shard: u32, replica: u64, term: u64) -> Body {
         candidate: Some(proto::Ballot { term, replica: 999, is_committed: false }),
         last: Some(proto::EntryId { term, index: u64::MAX }),
         is_pre_vote: false,
-        is_transfer: true,
+        transfer_from: None,
     })
 }

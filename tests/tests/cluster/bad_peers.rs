@@ -98,7 +98,7 @@ impl Intruder {
             candidate: Some(proto::Ballot { term: u64::MAX, replica, is_committed: false }),
             last: Some(proto::EntryId { term: u64::MAX, index: u64::MAX }),
             is_pre_vote: false,
-            is_transfer: true,
+            transfer_from: None,
         };
         match self.exchange(sender, Some(Body::Vote(vote))).await?.1 {
             Some(Body::Voted(voted)) => Ok(voted),

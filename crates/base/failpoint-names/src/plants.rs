@@ -49,7 +49,6 @@ const JOURNAL: Finder = Finder::Test("journal", "a_failed_flush_fails_everything
 const MOVES: Finder = Finder::Test("processes", "partitions_move_between_shards_and_back");
 const ARRIVAL: Finder = Finder::Test("lib", "a_partition_continues_in_another_shard");
 const DISK: Finder = Finder::Test("journal", "");
-const TERM: Finder = Finder::Test("lib", "a_restarted_leader_never_resumes_its_term");
 const VOTE: Finder = Finder::Test("lib", "a_vote_is_on_the_disk_when_it_is_answered");
 const CLOSED: Finder = Finder::Test("cluster", "a_closed_group_stores_nothing_any_more");
 const TERM_OF_CHANGE: Finder = Finder::Test("cluster", "members_change_only_in_the_term");
@@ -227,12 +226,6 @@ pub const PLANTS: &[Plant] = &[
         name: "plant.journal.flush-skipped",
         does: "acknowledged data was never flushed",
         finder: DISK,
-        nodes: Nodes::Every,
-    },
-    Plant {
-        name: "plant.leader.restored",
-        does: "a leader that was killed resumes its term",
-        finder: TERM,
         nodes: Nodes::Every,
     },
     Plant {

@@ -103,7 +103,8 @@ impl Config {
         let election_timeout_max = millis(self.election_timeout_max);
         let config = openraft::Config {
             cluster_name: "quipu".to_owned(),
-            heartbeat_interval: millis(self.heartbeat_interval),
+            // A heartbeat is due shortly before a line of the timer grid, and waits for that line.
+            heartbeat_interval: millis(self.heartbeat_interval - self.heartbeat_interval / 12),
             election_timeout_min: millis(self.election_timeout_min),
             election_timeout_max,
             // This limits only the number of entries. The log reader limits the bytes.
@@ -119,7 +120,7 @@ impl Config {
             notification_channel_size: Some(4_096),
             state_machine_channel_size: Some(1_024),
             // Batching is done in the bundler, not in Raft.
-            api_batch_linger_ms: 0,
+            api_batch_linger_ms: Some(0),
             log_stage_capacity: Some(1),
             removed_leader_step_down: StepDownPolicy::Never,
             // Allows a leader to be replaced when followers still receive its heartbeats but it
@@ -130,9 +131,8 @@ impl Config {
             // they are resent, the entries are on fewer disks than their acknowledgement promised.
             // The network layer logs the loss as an error.
             allow_log_reversion: Some(true),
-            // Required for safety: a leader that lost its unflushed tail must not resume its term,
-            // or it would reuse the indexes of acknowledged entries.
-            enable_leader_restore: Some(quipu_failpoint::is_planted("plant.leader.restored")),
+            // A restarted leader would campaign without a pre-vote, and depose its successor.
+            enable_leader_restore: Some(false),
             ..openraft::Config::default()
         };
 
@@ -148,10 +148,8 @@ fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// Fails if the `enable_leader_restore` setting is removed. With openraft's default,
-    /// acknowledged writes are lost.
     #[test]
-    fn a_restarted_leader_never_resumes_its_term() {
+    fn a_restarted_replica_does_not_disturb_its_group() {
         let raft = Config::default().raft().expect("the defaults are valid");
         assert_eq!(raft.enable_leader_restore, Some(false));
         assert_eq!(raft.allow_log_reversion, Some(true), "one bad disk must not stop its leader");

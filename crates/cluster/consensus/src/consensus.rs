@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
-#[cfg(feature = "sim")]
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::Raft;
@@ -33,6 +31,7 @@ use crate::peers::{PeerStatus, Peers};
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::status::{LeaderHint, RaftGroupStatus};
+use crate::type_config::RaftVote;
 
 mod reach;
 
@@ -46,8 +45,6 @@ pub struct Consensus {
     handlers: Handlers,
     fences: Fences,
     tasks: TaskGroup,
-    #[cfg(feature = "sim")]
-    restores_leaders: AtomicBool,
 }
 
 impl fmt::Debug for Consensus {
@@ -75,8 +72,6 @@ impl Consensus {
             handlers: Handlers::default(),
             fences: Fences::default(),
             tasks: tasks.clone(),
-            #[cfg(feature = "sim")]
-            restores_leaders: AtomicBool::new(false),
         });
         tasks.spawn("beats", OnExit::StopNode, failover::send_heartbeats(Arc::clone(&consensus)));
         tasks.spawn("failover", OnExit::StopNode, failover::watch(Arc::clone(&consensus)));
@@ -123,7 +118,7 @@ impl Consensus {
         }
 
         let config = self.peers.config().clone();
-        let raft_config = self.raft_config().map_err(OpenRaftGroupError::Config)?;
+        let raft_config = self.peers.config().raft().map_err(OpenRaftGroupError::Config)?;
         let fatal = self.tasks.fatal().clone();
 
         let skipped: BTreeSet<LogIndex> = config
@@ -143,6 +138,7 @@ impl Consensus {
 
         let log_size = log.log_size();
         let terms = log.terms();
+        let has_own_vote = terms.vote().is_some_and(|it| it.leader_id.voted_for == replica.get());
         let reads = Arc::new(ReadIndex::default());
         let network =
             Network::new(Arc::clone(&self.peers), shard, terms.clone(), Arc::clone(&reads));
@@ -163,8 +159,9 @@ impl Consensus {
             let voters: Vec<u64> = raft.voter_ids().collect();
             voters == [replica.get()]
         };
-        if is_sole_voter {
-            // A sole voter does not need to wait for an election timeout.
+        if is_sole_voter && !has_own_vote {
+            // A sole voter does not need to wait for an election timeout. openraft knows that only
+            // if the replica has last voted for itself.
             raft.trigger()
                 .elect(false)
                 .await
@@ -201,24 +198,6 @@ impl Consensus {
 
         self.groups.write().insert(shard, group.clone());
         Ok(group)
-    }
-
-    /// The configuration for openraft.
-    fn raft_config(&self) -> Result<Arc<openraft::Config>, String> {
-        let config = self.peers.config().raft()?;
-        #[cfg(feature = "sim")]
-        if self.restores_leaders.load(Ordering::Relaxed) {
-            let enable_leader_restore = Some(true);
-            return Ok(Arc::new(openraft::Config { enable_leader_restore, ..(*config).clone() }));
-        }
-        Ok(config)
-    }
-
-    /// Lets leaders resume their term after a restart, in Raft groups opened from now on. This is a
-    /// deliberate defect: it loses acknowledged entries, and the simulator must detect the loss.
-    #[cfg(feature = "sim")]
-    pub fn restore_leaders(&self) {
-        self.restores_leaders.store(true, Ordering::Relaxed);
     }
 
     /// The local replica of a shard, if it is open.
@@ -449,18 +428,17 @@ impl Consensus {
         Err(rejection.to_string())
     }
 
-    /// Whether the Raft group's leader is on a node that is no longer reachable.
-    pub(crate) async fn has_lost_leader(&self, group: &RaftGroup) -> bool {
+    /// The vote of the Raft group's leader, if its node is no longer reachable.
+    pub(crate) async fn lost_leader(&self, group: &RaftGroup) -> Option<RaftVote> {
         let RaftGroupStatus { term, leader, .. } = *group.status().borrow();
         let is_fast = self.peers.config().is_failover_fast;
         if !is_fast || leader.is_none_or(|(_, node)| !self.peers.is_lost(node)) {
-            return false;
+            return None;
         }
 
-        // The status may be stale, so check the current vote. A result of `true` makes the caller
-        // ignore the leader's lease when it handles a vote request, which must not happen if a new
-        // leader has been elected.
-        group.vote().await.is_ok_and(|vote| vote.leader_id.term == term.get())
+        // The status may be stale, so check the current vote. The lease of a newly elected leader
+        // must not be ignored.
+        group.vote().await.ok().filter(|vote| vote.leader_id.term == term.get())
     }
 
     /// Closes all replicas and connections. The journal can be closed afterwards.

@@ -12,7 +12,7 @@ use quipu_journal::Payload as Stored;
 
 use crate::membership;
 use crate::state_machine::Payload;
-use crate::type_config::{Command, Entry, LogId, ReplicaLocation};
+use crate::type_config::{Command, Entry, LogId, Membership};
 
 /// The kind byte of a blank entry. It is persisted, so never reuse the value.
 const BLANK: u8 = 0;
@@ -61,7 +61,7 @@ impl From<Bytes> for Proposal {
 }
 
 /// The stored form of an entry's payload; a command is shared, not copied.
-pub(crate) fn encode(payload: &EntryPayload<Command, u64, ReplicaLocation>) -> Stored {
+pub(crate) fn encode(payload: &EntryPayload<Command, Membership>) -> Stored {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[BLANK]).into(),
         EntryPayload::Normal(command) => command.encoded.clone(),
@@ -87,7 +87,7 @@ pub(crate) fn decode(id: LogId, encoded: Stored) -> Result<Entry, Undecodable> {
 }
 
 /// The payload as it is passed to a state machine.
-pub(crate) fn payload(payload: &EntryPayload<Command, u64, ReplicaLocation>) -> Payload {
+pub(crate) fn payload(payload: &EntryPayload<Command, Membership>) -> Payload {
     match payload {
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Normal(command) => Payload::Command(command.encoded.slice(1..)),
@@ -102,7 +102,7 @@ mod tests {
     use quipu_types::{EntryId, LogIndex, NodeId, Term};
 
     use super::*;
-    use crate::type_config::{Membership, log_id};
+    use crate::type_config::{ReplicaLocation, log_id};
 
     fn id() -> LogId {
         log_id(EntryId::new(Term::new(3), LogIndex::new(9)))

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use crate::bounds::Terms;
 use crate::flushes::Flushes;
 use crate::pending::Pending;
-use crate::type_config::{Entry, LogId, RaftVote, TypeConfig, entry_id, log_id};
+use crate::type_config::{Command, Entry, LogId, RaftVote, TypeConfig, entry_id, log_id};
 use crate::{entry, vote};
 
 mod size;
@@ -80,21 +80,6 @@ impl LogStore {
         Arc::clone(&self.log_size)
     }
 
-    /// Reads at most [`READ_BYTES_MAX`], or one entry if that is larger. Entries that are not in
-    /// memory are read on the blocking pool, so that heartbeats and requests do not wait for the
-    /// disk.
-    async fn read(&self, start: LogIndex, end: LogIndex) -> io::Result<Vec<Entry>> {
-        let journal = self.journal.clone();
-        let read = move || {
-            let stored = journal.read(start, end, READ_BYTES_MAX).map_err(io::Error::other)?;
-            stored.into_iter().map(decode).collect()
-        };
-        if self.journal.is_in_memory(start) {
-            return read();
-        }
-        run_blocking(read).await.map_err(io::Error::other)?
-    }
-
     /// The part of a range that the log holds.
     fn stored_range(&self, range: &impl RangeBounds<u64>) -> Option<(LogIndex, LogIndex)> {
         let state = self.journal.state();
@@ -118,6 +103,37 @@ impl LogStore {
     }
 }
 
+/// Reads at most [`READ_BYTES_MAX`], or one entry if that is larger. Entries that are not in
+/// memory are read on the blocking pool, so that heartbeats and requests do not wait for the
+/// disk.
+async fn read(
+    journal: &RaftGroupJournal,
+    start: LogIndex,
+    end: LogIndex,
+) -> io::Result<Vec<Entry>> {
+    let is_in_memory = journal.is_in_memory(start);
+    let journal = journal.clone();
+    let read = move || {
+        let stored = journal.read(start, end, READ_BYTES_MAX).map_err(io::Error::other)?;
+        stored.into_iter().map(decode).collect()
+    };
+    if is_in_memory {
+        return read();
+    }
+    run_blocking(read).await.map_err(io::Error::other)?
+}
+
+fn not_in_log(index: LogIndex) -> io::Error {
+    io::Error::other(format!("entry {index} is not in the log"))
+}
+
+fn without_command(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        *command = Command::placeholder();
+    }
+    entry
+}
+
 fn decode(stored: JournalEntry) -> io::Result<Entry> {
     entry::decode(log_id(stored.id), stored.payload).map_err(io::Error::other)
 }
@@ -127,8 +143,8 @@ fn encode(entry: &Entry) -> JournalEntry {
 }
 
 /// Reads `next..end` in chunks.
-struct Cursor {
-    log: LogStore,
+pub(crate) struct Cursor {
+    journal: RaftGroupJournal,
     next: LogIndex,
     end: LogIndex,
     /// Entries before `next` that were read but not returned yet.
@@ -136,10 +152,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// A cursor over the part of `range` that the log holds, which may be empty.
-    fn new(log: &LogStore, range: &impl RangeBounds<u64>) -> Self {
-        let (next, end) = log.stored_range(range).unwrap_or_default();
-        Self { log: log.clone(), next, end, chunk: Vec::new().into_iter() }
+    pub(crate) fn new(journal: &RaftGroupJournal, next: LogIndex, end: LogIndex) -> Self {
+        Self { journal: journal.clone(), next, end, chunk: Vec::new().into_iter() }
     }
 
     async fn next(&mut self) -> io::Result<Option<Entry>> {
@@ -150,18 +164,33 @@ impl Cursor {
             return Ok(None);
         }
 
-        let entries = self.log.read(self.next, self.end).await?;
+        let entries = read(&self.journal, self.next, self.end).await?;
         let Some(last) = entries.last() else {
-            return Err(io::Error::other(format!("entry {} is not in the log", self.next)));
+            return Err(not_in_log(self.next));
         };
 
         self.next = entry_id(&last.log_id).index.next();
         self.chunk = entries.into_iter();
         Ok(self.chunk.next())
     }
+
+    /// Replaces a placeholder with its entry. Calls must be in the order of the log.
+    pub(crate) async fn load(&mut self, entry: Entry) -> io::Result<Entry> {
+        if !matches!(&entry.payload, EntryPayload::Normal(command) if command.is_placeholder()) {
+            return Ok(entry);
+        }
+        while let Some(stored) = self.next().await? {
+            if stored.log_id == entry.log_id {
+                return Ok(stored);
+            }
+        }
+        Err(not_in_log(entry_id(&entry.log_id).index))
+    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
+    /// Yields placeholders for commands, which the state machine reads again as it applies them.
+    /// openraft collects this stream, so the commands would put a whole backlog into memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -169,23 +198,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let cursor = Cursor::new(self, &range);
-        let steps = stream::unfold(Some(cursor), async |cursor| {
-            let mut cursor = cursor?;
-            match cursor.next().await {
-                Ok(Some(entry)) => Some((Ok(entry), Some(cursor))),
-                Ok(None) => None,
-                Err(error) => Some((Err(error), None)),
-            }
-        });
-        Box::pin(steps)
+        let (start, end) = self.stored_range(&range).unwrap_or_default();
+        let cursor = Cursor::new(&self.journal, start, end);
+        Box::pin(stream::try_unfold(cursor, async |mut cursor| {
+            Ok(cursor.next().await?.map(|entry| (without_command(entry), cursor)))
+        }))
     }
 
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let mut cursor = Cursor::new(self, &range);
+        let (start, end) = self.stored_range(&range).unwrap_or_default();
+        let mut cursor = Cursor::new(&self.journal, start, end);
         let mut entries = Vec::new();
         while let Some(entry) = cursor.next().await? {
             entries.push(entry);
@@ -202,13 +227,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(LogIndex::new(start), LogIndex::new(end)).await?;
+        let entries = read(&self.journal, LogIndex::new(start), LogIndex::new(end)).await?;
         let is_purged =
             || self.journal.state().purged.is_some_and(|purged| start <= purged.index.get());
-        // An empty read after a concurrent purge is not corruption. In that case openraft falls
-        // back to a snapshot.
+        // An empty read after a concurrent purge is not corruption. openraft tries again.
         if entries.is_empty() && start < end && !is_purged() {
-            return Err(io::Error::other(format!("entry {start} is not in the log")));
+            return Err(not_in_log(LogIndex::new(start)));
         }
         Ok(entries)
     }
@@ -217,8 +241,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RangeInclusive<LogId>,
     ) -> Result<Vec<LogId>, io::Error> {
-        // Returns the last entry of every term. The documentation of openraft alpha.37 says
-        // "first", but its code and test suite expect "last".
+        // Returns the last entry of every term.
         let (first, last) = range.into_inner();
         let mut keys = Vec::new();
         let mut term = first.leader_id;

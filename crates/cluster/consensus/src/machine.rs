@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, SnapshotMeta};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use quipu_journal::RaftGroupJournal;
@@ -16,6 +16,7 @@ use quipu_types::{EntryId, LogIndex, ShardId};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
 use crate::error::{CheckpointError, StoppedAt};
+use crate::log_store::Cursor;
 use crate::snapshot::SnapshotData;
 use crate::state_machine::{
     AppliedState, Cause, CheckpointCleanup, CommandCheck, InvalidCommand, Reply, SnapshotReceiver,
@@ -440,17 +441,23 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut state = self.machine.state.lock().await;
         state.check_open().map_err(io::Error::other)?;
 
+        let entries: Vec<_> = entries.try_collect().await?;
+        let index = |(entry, _): &EntryResponder<TypeConfig>| entry_id(&entry.log_id).index;
+        let start = entries.first().map(index).unwrap_or_default();
+        let end = entries.last().map_or(start, |last| index(last).next());
+        let mut stored = Cursor::new(&self.journal, start, end);
+
         let mut replies = PendingReplies::new();
         let mut entries_in_round = 0;
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+        for (entry, responder) in entries {
+            let entry = stored.load(entry).await?;
             let reply = match state.apply(&entry) {
                 Ok(reply) => reply,
                 Err(error) => {
@@ -477,7 +484,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         self.end_round(&mut state, &mut replies)
     }
 
-    /// openraft sets `is_forced` at startup if the log was purged and there is no snapshot. The
+    /// openraft sets `is_forced` at startup if no snapshot covers the purged entries. The
     /// snapshot then covers all applied entries. Otherwise it represents the last durable
     /// checkpoint.
     async fn try_create_snapshot_builder(&mut self, is_forced: bool) -> Option<SnapshotBuilder> {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
@@ -21,8 +21,10 @@ use parking_lot::Mutex;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
 use quipu_types::{NodeId, ReplicaId, ShardId, Term};
+use tokio::time::Instant;
 
 use crate::bounds::Terms;
+use crate::flushes::DISK_STUCK_AFTER;
 use crate::link::{Disconnected, Link, PeerResponse};
 use crate::peers::Peers;
 use crate::read_index::ReadIndex;
@@ -41,7 +43,7 @@ use session::Session;
 /// The error that openraft expects from a failed RPC.
 type Failure = RPCError<TypeConfig>;
 /// The responses of one replication session.
-type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>;
+type Responses<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, Failure>>;
 
 /// Which of a link's connections a client's appends use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,18 +125,6 @@ fn unreachable(why: impl ToString) -> Unreachable<TypeConfig> {
     Unreachable::from_string(why)
 }
 
-/// Returns the response stream for a peer without a connection. The stream yields its error only
-/// after it has received the first request, because openraft applies its backoff before it produces
-/// that request. An immediate error would skip the backoff, and openraft would retry in a busy loop
-/// until the peer reconnects.
-fn fail_after_first_request<'s, S>(mut input: S, why: Unreachable<TypeConfig>) -> Responses<'s>
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
-{
-    let response = async move { input.next().await.map(|_| Err(why.into())) };
-    stream::once(response).filter_map(std::future::ready).boxed()
-}
-
 impl Client {
     fn link(&self) -> Result<Arc<Link>, Unreachable<TypeConfig>> {
         let link = self.peers.peer(self.node).and_then(|peer| peer.link());
@@ -147,7 +137,7 @@ impl Client {
     }
 
     /// Sends one request. If the peer must save a vote before it responds, the timeout is extended
-    /// while the peer is alive, up to the limit in `raft_runtime.rs`.
+    /// while the peer is alive, up to [`DISK_STUCK_AFTER`].
     async fn request(
         &self,
         option: &RPCOption,
@@ -160,12 +150,13 @@ impl Client {
         let may_be_saving = || !is_pre_vote && self.peers.is_alive(self.node);
         let _step = may_be_saving().then(|| self.terms.pending().begin_request());
 
+        let started_at = Instant::now();
         let mut response = std::pin::pin!(link.request(number, body));
         loop {
             match tokio::time::timeout(option.hard_ttl(), &mut response).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(disconnected)) => return Err(unreachable(disconnected).into()),
-                Err(_) if may_be_saving() => {}
+                Err(_) if may_be_saving() && started_at.elapsed() < DISK_STUCK_AFTER => {}
                 Err(_) => {
                     let why = format!("node {} did not respond in time", self.node);
                     return Err(unreachable(why).into());
@@ -224,14 +215,10 @@ impl NetStreamAppend<TypeConfig> for Client {
             Priority::Urgent => option.hard_ttl().max(self.peers.config().election_timeout_max),
             Priority::Bulk => self.peers.config().append_timeout,
         };
-        let responses = match self.link() {
-            Ok(link) => match Session::open(link, self, timeout, input) {
-                Ok(session) => session.boxed(),
-                Err(input) => fail_after_first_request(input, unreachable(Disconnected)),
-            },
-            Err(why) => fail_after_first_request(input, why),
-        };
-        std::future::ready(Ok(responses)).boxed()
+        let session = self
+            .link()
+            .and_then(|link| Session::open(link, self, timeout, input).map_err(unreachable));
+        std::future::ready(session.map(StreamExt::boxed).map_err(Failure::from)).boxed()
     }
 }
 
@@ -313,26 +300,5 @@ impl NetSnapshot<TypeConfig> for Client {
             }
             () = link.lost() => Err(unreachable(Disconnected).into()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_peer_that_is_away_answers_only_after_the_backoff_before_the_first_request() {
-        let (request, requests) = futures::channel::oneshot::channel();
-        let input = requests.into_stream().map(|request| request.expect("the request is sent"));
-        let mut responses = fail_after_first_request(input, unreachable("away"));
-        assert!(responses.next().now_or_never().is_none(), "openraft still backs off");
-        let vote = RaftVote::new_committed(1, 1);
-        let prev_log_id = None;
-        let leader_commit = None;
-        let entries = Vec::new();
-        let sent = request.send(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit });
-        assert!(sent.is_ok());
-        assert!(matches!(responses.next().await, Some(Err(RPCError::Unreachable(_)))));
-        assert!(responses.next().await.is_none());
     }
 }

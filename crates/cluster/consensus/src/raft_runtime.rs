@@ -1,21 +1,13 @@
-//! openraft's tokio runtime, with longer RPC timeouts, and with ticks on the timer grid.
+//! openraft's tokio runtime, with its timers on the timer grid.
 //!
-//! openraft abandons a heartbeat after one heartbeat interval, and a vote or a transfer after the
-//! minimum election timeout. Neither is a setting of its own. The network layer applies the real
-//! limits, because it knows whether the peer is alive. openraft's election timers, leases and read
-//! deadlines do not use [`AsyncRuntime::timeout`]; check that again for each new version.
-//! Also check that only its ticks wait longer than [`EXACT_BELOW`] in `sleep_until`.
+//! openraft waits for elections, heartbeats and the deadlines of reads with
+//! [`AsyncRuntime::timeout_at`]; check that again for each new version.
 
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, Instant, OptionalSend};
 use quipu_runtime::grid;
-
-use crate::flushes::DISK_STUCK_AFTER;
-
-/// A shorter sleep is not moved to the grid: openraft sleeps 1 µs between two reports of a flush.
-const EXACT_BELOW: Duration = Duration::from_micros(100);
 
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(TokioRuntime);
@@ -37,14 +29,16 @@ impl AsyncRuntime for RaftRuntime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        tokio::time::timeout(duration.max(DISK_STUCK_AFTER), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        let wait = deadline - <Self::Instant as Instant>::now();
+        // The timers of all Raft groups share a wake-up. Their election timeouts remain random.
+        TokioRuntime::timeout_at(deadline + grid::delay_after(wait), future)
     }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
@@ -60,10 +54,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let wait = deadline - <Self::Instant as Instant>::now();
-        // The ticks of all Raft groups share a wake-up. Their election timeouts remain random.
-        let delay = if wait < EXACT_BELOW { Duration::ZERO } else { grid::delay_after(wait) };
-        TokioRuntime::sleep_until(deadline + delay)
+        TokioRuntime::sleep_until(deadline)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

@@ -1,9 +1,8 @@
 //! Confirms for a linearizable read that this replica is still the leader (Raft §8).
 //!
-//! A quorum must accept a request that was sent after the read began. openraft's ReadIndex does not
-//! guarantee this, because it matches responses to requests by log id. A request that carries only
-//! the commit index ends at the same id as the request before it, so a late response to the earlier
-//! request counts for both. Sessions match by request number, and record the result here.
+//! A quorum must accept a request that was sent after the read began. openraft matches responses to
+//! the requests that it has produced, but a session replaces some of those, and sends probes of its
+//! own. Sessions therefore match by request number, and record the result here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use openraft::impls::{BoxedErrorSource, InlineBatch, Vote, leader_id_std};
+use bytes::Bytes;
+use openraft::impls::{BoxedErrorSource, ChangeMembers, InlineBatch, Vote, leader_id_std};
 use openraft::raft::responder::Responder;
 use quipu_journal::Payload;
 use quipu_types::{EntryId, LogIndex, NodeId, Term};
@@ -28,7 +29,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Command, u64, ReplicaLocation>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<u64, ReplicaLocation>;
+    type Payload = openraft::EntryPayload<Command, Membership>;
     type Entry = openraft::Entry<LeaderOfTerm, Self::Payload>;
     type AsyncRuntime = RaftRuntime;
     type Responder<T>
@@ -79,6 +82,16 @@ impl Command {
     /// Wraps a command read from the journal or received from a peer.
     pub(crate) const fn stored(encoded: Payload) -> Self {
         Self { encoded, on_flushed: parking_lot::Mutex::new(None) }
+    }
+
+    /// Stands for a command that must be read from the journal before it is applied.
+    pub(crate) fn placeholder() -> Self {
+        Self::stored(Bytes::new().into())
+    }
+
+    /// A real payload is never empty, because it starts with its kind.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.encoded.is_empty()
     }
 
     /// Takes the hook out.

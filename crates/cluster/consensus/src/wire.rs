@@ -3,10 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use quipu_journal::Payload;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::appended::Result as Outcome;
@@ -174,35 +171,23 @@ fn copy_if_small(payload: Bytes) -> Bytes {
     if payload.len() < SLICE_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload }
 }
 
-/// Converts a follower's response to a request with the given previous and last log ids.
-pub(crate) fn to_outcome(
-    response: AppendEntriesResponse<TypeConfig>,
-    previous: Option<LogId>,
-    last: Option<LogId>,
-) -> Outcome {
+/// Converts a follower's response.
+pub(crate) fn to_outcome(response: &AppendResult<TypeConfig>) -> Outcome {
     match response {
-        AppendEntriesResponse::Success => Outcome::Matched(matched(last.as_ref())),
-        AppendEntriesResponse::PartialSuccess(id) => Outcome::Matched(matched(id.as_ref())),
-        AppendEntriesResponse::Conflict => match previous {
-            Some(previous) => Outcome::Conflict(to_id(&previous)),
-            None => Outcome::Unavailable("the empty log conflicts".to_owned()),
-        },
-        AppendEntriesResponse::HigherVote(vote) => Outcome::Higher(to_ballot(&vote)),
+        Ok(matched) => Outcome::Matched(proto::Matched { id: matched.as_ref().map(to_id) }),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Outcome::Conflict(to_id(log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::Higher(to_ballot(vote)),
     }
 }
 
-fn matched(id: Option<&LogId>) -> proto::Matched {
-    proto::Matched { id: id.map(to_id) }
-}
-
 /// Converts a follower's response for openraft. Returns `Err` if the replica is unavailable.
-pub(crate) fn from_outcome(
-    outcome: Option<Outcome>,
-) -> Result<StreamAppendResult<TypeConfig>, String> {
+pub(crate) fn from_outcome(outcome: Option<Outcome>) -> Result<AppendResult<TypeConfig>, String> {
     match outcome {
         Some(Outcome::Matched(matched)) => Ok(Ok(matched.id.as_ref().map(from_id))),
-        Some(Outcome::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(from_id(&id)))),
-        Some(Outcome::Higher(vote)) => Ok(Err(StreamAppendError::HigherVote(from_ballot(&vote)))),
+        Some(Outcome::Conflict(id)) => {
+            Ok(Err(AppendError::Conflict { log_id: from_id(&id), hint: None }))
+        }
+        Some(Outcome::Higher(vote)) => Ok(Err(AppendError::HigherVote(from_ballot(&vote)))),
         Some(Outcome::Unavailable(why)) => Err(why),
         None => Err("a response without a result".to_owned()),
     }
@@ -220,14 +205,14 @@ pub(crate) fn to_vote(
         candidate: Some(to_ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(to_id),
         is_pre_vote,
-        is_transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(to_ballot),
     }
 }
 
 pub(crate) fn from_vote(vote: &proto::Vote) -> Option<VoteRequest<TypeConfig>> {
     let mut request =
         VoteRequest::new(from_ballot(vote.candidate.as_ref()?), vote.last.as_ref().map(from_id));
-    request.leadership_transfer = vote.is_transfer;
+    request.leadership_transfer_from = vote.transfer_from.as_ref().map(from_ballot);
     Some(request)
 }
 

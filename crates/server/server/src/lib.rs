@@ -89,7 +89,7 @@ pub fn run(
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
     }
 
-    // The step is shorter than openraft's tick, 13/64 of the heartbeat, so no tick is lost.
+    // Raft's timers end on the next line, so they are late by at most this step.
     grid::enable(config.raft.heartbeat / 6);
 
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -1,10 +1,10 @@
-//! Responds to a heartbeat without waiting for the flush of later entries.
+//! Responds to a heartbeat without waiting for the Raft core.
 //!
-//! openraft responds only when everything that it has received is flushed. On a slow disk, the
-//! leader would lose its lease, and could confirm no read.
+//! The core does not respond while it installs a snapshot, or while its state machine is far
+//! behind. The leader would lose its lease, and could confirm no read.
 
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::RaftGroup;
 use crate::type_config::{LogId, RaftVote, TypeConfig};
@@ -15,7 +15,7 @@ impl RaftGroup {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
         number: u64,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RaftError<TypeConfig>> {
         // The first response of a session cannot overtake another one.
         let is_heartbeat = number == 1 && request.entries.is_empty();
         let leader = request.vote;
@@ -26,13 +26,13 @@ impl RaftGroup {
             biased;
             response = self.inner.raft.append_entries(request) => response,
             true = self.confirms(leader, previous), if is_heartbeat => {
-                Ok(AppendEntriesResponse::Success)
+                Ok(Ok(previous))
             }
         }
     }
 
     /// Waits until the log of `leader` is flushed here up to `previous`. Returns whether this
-    /// replica still follows that leader, with a working disk.
+    /// replica still follows that leader.
     async fn confirms(&self, leader: RaftVote, previous: Option<LogId>) -> bool {
         let mut progress = self.inner.raft.watch_log_progress();
         while !progress.get().is_some_and(|at| at.vote == leader && at.last_log_id >= previous) {
@@ -43,8 +43,6 @@ impl RaftGroup {
 
         // The progress may be stale, but a later vote is submitted before any peer learns of it.
         // Linearizable reads depend on this check.
-        self.inner.terms.vote() == Some(leader)
-            && self.stopped_at().is_none()
-            && !self.pending().is_disk_stuck()
+        self.inner.terms.vote() == Some(leader) && self.stopped_at().is_none()
     }
 }

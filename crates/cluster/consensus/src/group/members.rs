@@ -110,9 +110,11 @@ impl RaftGroup {
             RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_)) => {
                 InitializeError::Already
             }
-            RaftError::APIError(openraft::errors::InitializeError::NotInMembers(_)) => {
-                InitializeError::NotMember
-            }
+            // Only an empty list of members is invalid.
+            RaftError::APIError(
+                openraft::errors::InitializeError::NotInMembers(_)
+                | openraft::errors::InitializeError::InvalidMembership(_),
+            ) => InitializeError::NotMember,
             RaftError::Fatal(_) => InitializeError::Stopped,
         })
     }
@@ -143,9 +145,9 @@ impl RaftGroup {
             .await
     }
 
-    /// Makes exactly these replicas the voters, using joint consensus. All of them must already be
-    /// members. As with [`Self::add_learner`], the change takes effect only in the term of
-    /// `leadership`.
+    /// Makes exactly these replicas the voters. All of them must already be members. The change
+    /// uses joint consensus unless every old majority intersects every new one (Raft thesis §4.1).
+    /// As with [`Self::add_learner`], it takes effect only in the term of `leadership`.
     ///
     /// # Errors
     /// `LeadershipLost`: the change may still happen.

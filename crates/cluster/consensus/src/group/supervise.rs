@@ -82,13 +82,19 @@ impl MetricsChannels {
         is_unready_leader: bool,
     ) -> bool {
         let is_behind = self.is_behind(last_read, is_unready_leader);
-        let changed = tokio::select! {
-            biased;
-            changed = self.server.changed() => changed,
-            changed = self.data.changed(), if is_unready_leader => changed,
-            changed = self.full.changed(), if is_behind => changed,
-        };
-        changed.is_ok()
+        loop {
+            tokio::select! {
+                biased;
+                changed = self.server.changed() => {
+                    // On a follower, each message from the leader counts as a change.
+                    if changed.is_err() || self.is_behind(last_read, is_unready_leader) {
+                        return changed.is_ok();
+                    }
+                }
+                changed = self.data.changed(), if is_unready_leader => return changed.is_ok(),
+                changed = self.full.changed(), if is_behind => return changed.is_ok(),
+            }
+        }
     }
 
     /// Whether `server` or `data` has changes that `full` does not have yet.
@@ -97,7 +103,8 @@ impl MetricsChannels {
         let is_status_stale = server.state != full.state
             || server.vote != full.vote
             || server.current_leader != full.current_leader
-            || server.membership_config != full.membership_config;
+            || server.membership_config != full.membership_config
+            || server.committed_membership_config != full.committed_membership_config;
         is_status_stale
             || (is_unready_leader && self.data.borrow_watched().last_applied != full.last_applied)
     }
@@ -196,6 +203,7 @@ mod tests {
             current_leader: full.current_leader,
             membership_config: full.membership_config.clone(),
             committed_membership_config: full.committed_membership_config.clone(),
+            last_leader_contact: None,
         };
         let (send_server, server) = TypeConfig::watch_channel(first.clone());
         let (send_data, data) = TypeConfig::watch_channel(RaftDataMetrics::default());

@@ -17,8 +17,8 @@ impl RaftGroup {
     /// rejected during the transfer (`NotLeader`, without effect).
     ///
     /// # Errors
-    /// `TimedOut` if the successor did not become the leader in time. An election then follows.
-    /// The timeout restarts while votes are being saved.
+    /// `TimedOut` if the successor did not become the leader in time. An election then follows, which
+    /// this replica may win. The timeout restarts while votes are being saved.
     pub async fn transfer_leadership(&self, to: ReplicaId) -> Result<(), TransferError> {
         if to == self.inner.replica && self.leadership().is_some() {
             return Ok(());

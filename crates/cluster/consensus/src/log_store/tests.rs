@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine, SnapshotMeta};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftLogReader, StorageError};
@@ -144,6 +144,23 @@ async fn a_limited_read_stops_at_its_bytes() {
     assert!((1..=2).contains(&some.len()), "{}", some.len());
     assert_eq!(log.limited_get_log_entries(4, 5).await.expect("read").len(), 1);
     assert_eq!(log.try_get_log_entries(..).await.expect("read").len(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backlog_holds_no_commands_until_it_is_applied() {
+    static LARGE: [u8; 600 << 10] = [7; 600 << 10];
+    let (_place, mut log, mut applier) = Builder.build().await.expect("built");
+    let entries =
+        [(1, 0), (1, 1), (3, 2), (4, 3), (4, 4)].map(|(term, at)| command(term, at, &LARGE));
+    let ids = entries.each_ref().map(|entry| entry.log_id);
+    log.blocking_append(entries).await.expect("flushed");
+
+    let backlog: Vec<Entry> = log.entries_stream(..).await.try_collect().await.expect("listed");
+    assert!(backlog.iter().map(|entry| entry.log_id).eq(ids));
+    assert!(backlog.iter().all(|entry| crate::entry::encode(&entry.payload).is_empty()));
+
+    applier.apply(stream::iter(backlog).map(|entry| Ok((entry, None)))).await.expect("applied");
+    assert_eq!(applier.applied_state().await.expect("read").0, Some(ids[4]));
 }
 
 /// A log truncation requested before a snapshot also reaches the disk before it.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use openraft::raft::{StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendError, AppendResult};
 
 use crate::type_config::{RaftVote, TypeConfig};
 
@@ -47,14 +47,14 @@ impl Acked {
     /// Records a response. Returns the lost entries if it contradicts an earlier acknowledgement.
     pub(super) fn record_response(
         &mut self,
-        response: &StreamAppendResult<TypeConfig>,
+        response: &AppendResult<TypeConfig>,
     ) -> Option<LostEntries> {
         match response {
             Ok(Some(acked)) => {
                 self.index = self.index.max(acked.index());
                 None
             }
-            Err(StreamAppendError::Conflict(missing)) if missing.index() <= self.index => {
+            Err(AppendError::Conflict { log_id: missing, .. }) if missing.index() <= self.index => {
                 let acked = std::mem::take(&mut self.index);
                 Some(LostEntries { acked, missing: missing.index() })
             }
@@ -82,7 +82,7 @@ mod tests {
     fn a_follower_that_lost_acknowledged_entries_is_distinguished_from_a_lagging_one() {
         let mut acked = Acked::default();
         acked.set_leader(&leader(1));
-        let conflict = |index| Err(StreamAppendError::Conflict(id(index)));
+        let conflict = |index| Err(AppendError::Conflict { log_id: id(index), hint: None });
         assert_eq!(
             acked.record_response(&conflict(12)),
             None,

@@ -4,7 +4,7 @@
 //! last acknowledged entry after a session has failed. The follower either has most of those
 //! entries or cannot append them, so sending them would waste a slow link.
 
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 use crate::type_config::TypeConfig;
 
@@ -44,8 +44,8 @@ impl Probe {
     }
 
     /// `acked` is the highest index that the follower has acknowledged to this leader.
-    pub(super) fn next_step(self, response: &StreamAppendResult<TypeConfig>, acked: u64) -> Step {
-        let is_conflict = matches!(response, Err(StreamAppendError::Conflict(_)));
+    pub(super) fn next_step(self, response: &AppendResult<TypeConfig>, acked: u64) -> Step {
+        let is_conflict = matches!(response, Err(AppendError::Conflict { .. }));
         match self {
             Self::Last(withheld) if is_conflict => {
                 if withheld.prev_log_id.is_none_or(|previous| previous.index <= acked) {

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
@@ -41,6 +41,9 @@ const WINDOW_BYTES: usize = 2 * limits::PEER_APPEND_BYTES_MAX;
 pub(super) struct Session<S> {
     /// The requests to send. `None` once the input has ended.
     input: Option<S>,
+    /// Whether `input` may be in the middle of a read. openraft does not purge until that read has
+    /// finished, so the appends of other shards must not delay it.
+    is_input_pending: bool,
     link: Arc<Link>,
     peers: Arc<Peers>,
     terms: Terms,
@@ -84,20 +87,19 @@ struct InFlight {
 }
 
 impl<S> Session<S> {
-    /// Starts a session. Returns `input` as the error if the link is closed.
+    /// Starts a session. Fails if the link is closed.
     pub(super) fn open(
         link: Arc<Link>,
         client: &Client,
         request_timeout: Duration,
         input: S,
-    ) -> Result<Self, S> {
+    ) -> Result<Self, Disconnected> {
         let session = link.allocate_number();
         let (sender, responses) = mpsc::channel(limits::PEER_APPENDS_IN_FLIGHT_MAX + 1);
-        if link.open_session(session, sender).is_err() {
-            return Err(input);
-        }
+        link.open_session(session, sender)?;
         Ok(Self {
             input: Some(input),
+            is_input_pending: false,
             link,
             peers: Arc::clone(&client.peers),
             terms: client.terms.clone(),
@@ -131,7 +133,7 @@ impl<S> Session<S> {
         self.probe.is_none()
             && self.in_flight.len() < limits::PEER_APPENDS_IN_FLIGHT_MAX
             && self.in_flight_bytes < WINDOW_BYTES
-            && !self.link.data().is_full()
+            && (self.is_input_pending || !self.link.data().is_full())
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Disconnected> {
@@ -175,7 +177,7 @@ impl<S> Session<S> {
     /// response replaces this one.
     fn continue_probe(
         &mut self,
-        response: &StreamAppendResult<TypeConfig>,
+        response: &AppendResult<TypeConfig>,
     ) -> Result<bool, Disconnected> {
         let Some(probe) = self.probe.take() else { return Ok(false) };
         let acked = self.acked.lock().index();
@@ -251,7 +253,7 @@ impl<S> Session<S> {
     fn handle_response(
         &mut self,
         response: proto::Appended,
-    ) -> Result<Option<StreamAppendResult<TypeConfig>>, Failure> {
+    ) -> Result<Option<AppendResult<TypeConfig>>, Failure> {
         self.responded_at = Instant::now();
         let mut round = None;
         while let Some(first) = self.in_flight.front()
@@ -272,7 +274,7 @@ impl<S> Session<S> {
         }
 
         // A follower that reports a conflict has accepted the leader too.
-        let is_leader_accepted = !matches!(result, Err(StreamAppendError::HigherVote(_)));
+        let is_leader_accepted = !matches!(result, Err(AppendError::HigherVote(_)));
         if is_leader_accepted && let Some(round) = round {
             self.reads.record_accepted(self.target.replica, round);
         }
@@ -291,11 +293,11 @@ impl<S> Session<S> {
     /// Rejects a response that refers to entries that were never sent, or that has an implausible
     /// term. The entries must be checked because the match that a follower reports counts toward
     /// the quorum.
-    fn check(&self, response: &StreamAppendResult<TypeConfig>) -> Result<(), String> {
+    fn check(&self, response: &AppendResult<TypeConfig>) -> Result<(), String> {
         let reported_index = match response {
             Ok(matched) => matched.as_ref().map(|id| id.index),
-            Err(StreamAppendError::Conflict(id)) => Some(id.index),
-            Err(StreamAppendError::HigherVote(vote)) => {
+            Err(AppendError::Conflict { log_id, .. }) => Some(log_id.index),
+            Err(AppendError::HigherVote(vote)) => {
                 let shard = ShardId::new(self.target.shard);
                 return self
                     .terms
@@ -351,7 +353,7 @@ impl<S> Stream for Session<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    type Item = Result<StreamAppendResult<TypeConfig>, Failure>;
+    type Item = Result<AppendResult<TypeConfig>, Failure>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
@@ -386,7 +388,9 @@ where
             }
 
             let Some(input) = this.input.as_mut() else { break };
-            match Pin::new(input).poll_next(cx) {
+            let next = Pin::new(input).poll_next(cx);
+            this.is_input_pending = next.is_pending();
+            match next {
                 Poll::Ready(Some(request)) => {
                     if let Err(disconnected) = this.send_or_delay(request) {
                         return Poll::Ready(Some(Err(this.fail(disconnected))));

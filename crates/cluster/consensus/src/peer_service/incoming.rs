@@ -8,7 +8,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use openraft::alias::LogIdOf;
 use openraft::raft::AppendEntriesRequest;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::appended::Result as Outcome;
@@ -245,16 +244,16 @@ async fn append_entries(
         return Outcome::Unavailable(why.to_string());
     }
 
-    let previous = request.prev_log_id;
-    let last = last_id(&request);
-    match group.append_entries(request, number).await {
-        Ok(response) => wire::to_outcome(response, previous, last),
-        Err(error) => Outcome::Unavailable(error.to_string()),
-    }
-}
+    let response = match group.append_entries(request, number).await {
+        Ok(response) => response,
+        Err(error) => return Outcome::Unavailable(error.to_string()),
+    };
 
-fn last_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIdOf<TypeConfig>> {
-    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+    // A heartbeat needs no flush. A leader must not keep its lease through disks that hang.
+    match group.check_disk() {
+        Ok(()) => wire::to_outcome(&response),
+        Err(why) => Outcome::Unavailable(why),
+    }
 }
 
 async fn handle_vote(
@@ -284,8 +283,10 @@ async fn decide_vote(
     group.check_disk()?;
 
     // The lease protects a live leader from being deposed. If the leader's node is dead, mark the
-    // request as a transfer so that openraft ignores the lease.
-    request.leadership_transfer |= consensus.has_lost_leader(group).await;
+    // request as a transfer from that leader, so that openraft ignores its lease.
+    if let Some(leader) = consensus.lost_leader(group).await {
+        request.leadership_transfer_from = Some(leader);
+    }
 
     let term = request.vote.leader_id.term;
     let candidate_last = request.last_log_id;

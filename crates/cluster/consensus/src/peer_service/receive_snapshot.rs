@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use openraft::alias::SnapshotOf;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::storage::SnapshotMeta;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::snapshot_answer::Answer;
@@ -255,10 +255,9 @@ async fn check(group: &RaftGroup, vote: &RaftVote, end: Option<LogId>) -> Result
 /// so, returns the response to the sender, and the replica continues from its log. Returns `None`
 /// if the snapshot must be installed.
 ///
-/// Installing a snapshot that the log already covers would make openraft move its log position back
-/// to the snapshot's end. Later entries would then not be applied until another entry arrives. The
-/// check is an empty AppendEntries request, like a leader's probe of a follower. That request
-/// validates the leader's vote and ensures that the acknowledged state is on disk.
+/// A snapshot that the log already covers need not be transferred. The check is an empty
+/// AppendEntries request, like a leader's probe of a follower. That request validates the leader's
+/// vote and ensures that the acknowledged state is on disk.
 async fn try_continue_from_log(
     group: &RaftGroup,
     vote: RaftVote,
@@ -268,9 +267,9 @@ async fn try_continue_from_log(
         AppendEntriesRequest { vote, prev_log_id: end, leader_commit: end, entries: Vec::new() };
     let response = group.raft().append_entries(probe).await;
     let ballot = match response.map_err(|error| Status::unavailable(error.to_string()))? {
-        AppendEntriesResponse::Conflict => return Ok(None),
-        AppendEntriesResponse::HigherVote(higher_vote) => higher_vote,
-        AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => vote,
+        Err(AppendError::Conflict { .. }) => return Ok(None),
+        Err(AppendError::HigherVote(higher_vote)) => higher_vote,
+        Ok(_) => vote,
     };
     Ok(Some(Answer::Installed(wire::to_ballot(&ballot))))
 }

@@ -60,7 +60,7 @@ impl Impostor {
             candidate: Some(proto::Ballot { term, replica: NODE, is_committed: false }),
             last: Some(proto::EntryId { term, index: u64::MAX }),
             is_pre_vote,
-            is_transfer: true,
+            transfer_from: None,
         };
         let answer = self.ask(Body::Vote(vote)).await;
         let Body::Voted(voted) = answer else { panic!("{answer:?}") };

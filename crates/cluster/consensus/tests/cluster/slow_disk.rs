@@ -77,6 +77,30 @@ async fn slow_disks_elect_keep_transfer_and_replace_a_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a disk counts as hung after 30 s"]
+async fn followers_whose_disks_hang_stop_confirming_reads() {
+    let (cluster, gates) = start(steady()).await;
+    cluster.form(3).await;
+    cluster.write("before").await;
+    let leader = cluster.group(1);
+    let has_all = |number: usize| cluster.group(number).positions().last == leader.positions().last;
+    until("the followers to catch up", || (2..=3).all(has_all).then_some(())).await;
+
+    gates[1..].iter().for_each(|gate| gate.hold());
+    drop(leader.propose(leader.leadership().unwrap(), Bytes::from_static(b"held"), None));
+    let refusal = async {
+        let deadline = || Deadline::after(&Clock::system(), Duration::from_secs(5));
+        while leader.ensure_linearizable(deadline()).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    let is_refused = tokio::time::timeout(TIMEOUT * 2, refusal).await.is_ok();
+    gates.iter().for_each(|gate| gate.release());
+    assert!(is_refused);
+    cluster.write("after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a disk counts as hung after 30 s"]
 async fn a_leader_whose_disk_hangs_hands_over() {
     let (cluster, gates) = start(steady()).await;
     cluster.form(3).await;

@@ -95,7 +95,7 @@ fn elections() -> Vec<Body> {
         candidate: Some(ballot(false)),
         last: Some(id(4, 9)),
         is_pre_vote: true,
-        is_transfer: false,
+        transfer_from: None,
     };
     let voted = proto::Voted {
         request: 1,

@@ -70,9 +70,12 @@ impl Members {
 
     /// Checks that this membership is one step from `before`: a learner is added or removed, one
     /// voter is added, or some voters are demoted. A change in progress must be completed first.
+    /// The joint configuration may be skipped only if all majorities intersect (Raft thesis §4.1).
     pub(crate) fn check_follows(&self, before: &Self) -> Result<(), String> {
         let is_step = match (before.voters.as_slice(), self.voters.as_slice()) {
-            ([old], [new]) => old == new,
+            ([old], [new]) => {
+                old == new || is_one_more_or_fewer(old, new) && majorities_intersect(old, new)
+            }
             ([old], [left, new]) => old == left && is_one_more_or_fewer(old, new),
             ([_, begun], [new]) => begun == new,
             _ => false,
@@ -107,6 +110,12 @@ fn read(from: &mut &[u8]) -> Option<Members> {
     Some(Members { voters, places })
 }
 
+/// Whether the two sets together have too few voters for two disjoint majorities.
+fn majorities_intersect(old: &BTreeSet<ReplicaId>, new: &BTreeSet<ReplicaId>) -> bool {
+    let majority = |voters: &BTreeSet<ReplicaId>| voters.len() / 2 + 1;
+    majority(old) + majority(new) > old.union(new).count()
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -126,10 +135,8 @@ pub(super) mod tests {
         assert!(may(&three, &members(&[&[1, 2, 3]], &[4])));
         assert!(may(&three, &members(&[&[1, 2, 3], &[1, 2, 3, 4]], &[])));
         assert!(may(&members(&[&[1, 2, 3], &[1, 2]], &[]), &members(&[&[1, 2]], &[3])));
-        assert!(
-            !may(&three, &members(&[&[1, 2, 3, 4]], &[])),
-            "the joint configuration is skipped"
-        );
+        assert!(may(&three, &members(&[&[1, 2, 3, 4]], &[])));
+        assert!(!may(&three, &members(&[&[1]], &[2, 3])), "1 and 2, 3 are disjoint majorities");
         assert!(
             !may(&three, &members(&[&[1, 2, 3], &[1, 2, 4]], &[])),
             "one voter is added and another is removed in the same step"

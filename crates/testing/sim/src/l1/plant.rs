@@ -7,8 +7,6 @@ use clap::ValueEnum;
 /// A bug in the program or a misbehaving disk, which some seed must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Plant {
-    /// A restarted leader resumes its term.
-    LeadersAreRestored,
     /// Flushes of the journal do nothing: entries are acknowledged before they are durable.
     JournalFlushLies,
     /// A restarted node has lost its last vote.
@@ -51,8 +49,7 @@ pub enum Plant {
 
 impl Plant {
     /// The faults that a few dozen seeds detect.
-    pub const QUICK: [Self; 18] = [
-        Self::LeadersAreRestored,
+    pub const QUICK: [Self; 17] = [
         Self::JournalFlushLies,
         Self::VoteIsForgotten,
         Self::TruncationIsForgotten,
@@ -77,8 +74,7 @@ impl Plant {
         match self {
             Self::ClosedGroupGoesOn => Some("plant.group.works-after-close"),
             Self::OldRecordIsFollowed => Some("plant.members.unconfirmed"),
-            Self::LeadersAreRestored
-            | Self::JournalFlushLies
+            Self::JournalFlushLies
             | Self::VoteIsForgotten
             | Self::TruncationIsForgotten
             | Self::AcknowledgedByLeaderAlone
@@ -103,8 +99,7 @@ impl Plant {
         match self {
             Self::JournalFlushLies => Some(crate::Plant::JournalFlushLies),
             Self::TablesFlushLies => Some(crate::Plant::TablesFlushLies),
-            Self::LeadersAreRestored
-            | Self::VoteIsForgotten
+            Self::VoteIsForgotten
             | Self::TruncationIsForgotten
             | Self::AcknowledgedByLeaderAlone
             | Self::ReadWithoutRound

@@ -117,9 +117,6 @@ impl Process {
         let addresses = Arc::clone(&connector);
         let consensus = Consensus::new(config, identity, addresses, clock.clone(), &tasks);
         consensus.set_connector(connector);
-        if cluster_env.context.has(Plant::LeadersAreRestored) {
-            consensus.restore_leaders();
-        }
         cluster_env.net.listen(&life, consensus.peer_service());
         let (disk, tables) = (node.disk.clone(), node.tables.clone());
         Self {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
-use openraft::raft::{AppendEntriesResponse, VoteResponse};
-use openraft::{Raft, ReadPolicy};
+use openraft::Raft;
+use openraft::raft::{AppendError, AppendResult, VoteResponse};
 use quipu_journal::Journal;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
@@ -144,7 +144,7 @@ impl Follower {
             if is_held(&append) {
                 return append;
             }
-            self.respond(append, AppendEntriesResponse::Success);
+            self.accept(append);
         }
     }
 
@@ -158,12 +158,16 @@ impl Follower {
         }
     }
 
-    fn respond(&self, append: proto::Append, response: AppendEntriesResponse<TypeConfig>) {
+    fn accept(&self, append: proto::Append) {
+        let request = wire::from_append(append.clone()).unwrap();
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        self.respond(&append, &Ok(last));
+    }
+
+    fn respond(&self, append: &proto::Append, response: &AppendResult<TypeConfig>) {
         let session = append.session;
         let number = append.number;
-        let request = wire::from_append(append).unwrap();
-        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        let result = Some(wire::to_outcome(response, request.prev_log_id, last));
+        let result = Some(wire::to_outcome(response));
         self.link.dispatch(Body::Appended(proto::Appended { session, number, result }));
     }
 }
@@ -189,21 +193,18 @@ async fn read_from_a_deposed_leader(leader: &Leader, follower: &mut Follower) {
 
     let mut read = Box::pin(leader.reads.confirm(&leader.raft));
     assert!(is_pending(&mut read));
-    let mut unchecked_read = Box::pin(leader.raft.get_read_linearizer(ReadPolicy::ReadIndex));
-    assert!(is_pending(&mut unchecked_read));
     leader.settle().await;
 
     // The first response makes the leader send its commit index, before the second one arrives.
-    follower.respond(first, AppendEntriesResponse::Success);
+    follower.accept(first);
     let commit_only = follower.next_in_session(second.session).await;
-    follower.respond(second, AppendEntriesResponse::Success);
+    follower.accept(second);
     assert!(second_write.await.is_ok());
     leader.settle().await;
-    assert!(!is_pending(&mut unchecked_read), "openraft no longer needs the additional check");
     assert!(is_pending(&mut read), "no request that follows the read has a response");
 
     let later_term = RaftVote::new(2, FOLLOWER);
-    follower.respond(commit_only, AppendEntriesResponse::HigherVote(later_term));
+    follower.respond(&commit_only, &Err(AppendError::HigherVote(later_term)));
     assert!(read.await.is_err());
 }
 
