@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use quipu_consensus::Config;
+use quipu_consensus::{Config, ReadIndexError};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::ReplicaId;
+use tokio::time::Instant;
 
 use crate::cluster::{Cluster, TIMEOUT, steady, until};
 use crate::gate::{Gate, GatedDisk};
@@ -87,15 +88,21 @@ async fn followers_whose_disks_hang_stop_confirming_reads() {
 
     gates[1..].iter().for_each(|gate| gate.hold());
     drop(leader.propose(leader.leadership().unwrap(), Bytes::from_static(b"held"), None));
-    let refusal = async {
-        let deadline = || Deadline::after(&Clock::system(), Duration::from_secs(5));
-        while leader.ensure_linearizable(deadline()).await.is_ok() {
-            tokio::time::sleep(Duration::from_millis(500)).await;
+    let held_at = Instant::now();
+    let deadline = Deadline::after(&Clock::system(), TIMEOUT * 2);
+    let refusal = loop {
+        if let Err(error) = leader.ensure_linearizable(deadline).await {
+            break error;
         }
+        tokio::time::sleep(Duration::from_millis(500)).await;
     };
-    let is_refused = tokio::time::timeout(TIMEOUT * 2, refusal).await.is_ok();
+    let refused_after = held_at.elapsed();
     gates.iter().for_each(|gate| gate.release());
-    assert!(is_refused);
+    assert!(matches!(refusal, ReadIndexError::NoQuorum), "{refusal:?}");
+    assert!(
+        refused_after >= Duration::from_secs(30),
+        "the disks were only slow: {refused_after:?}"
+    );
     cluster.write("after").await;
 }
 
