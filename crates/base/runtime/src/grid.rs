@@ -17,9 +17,16 @@ const STEP_MAX: Duration = Duration::from_millis(50);
 
 static GRID: OnceLock<Grid> = OnceLock::new();
 
-/// Enables the grid for this process, with lines at most `step` apart. Later calls have no effect.
-pub fn enable(step: Duration) {
-    let step = step.clamp(Duration::from_millis(1), STEP_MAX);
+/// The distance between two lines on a node with this heartbeat interval.
+#[must_use]
+pub fn step(heartbeat: Duration) -> Duration {
+    (heartbeat / 6).clamp(Duration::from_millis(1), STEP_MAX)
+}
+
+/// Enables the grid for this process, with the [`step`] of this heartbeat interval. Later calls
+/// have no effect.
+pub fn enable(heartbeat: Duration) {
+    let step = step(heartbeat);
     // Nodes that start together must not share their lines, or their elections would collide.
     let phase = Rng::from_entropy().jitter(step / 2, 1.0);
     GRID.get_or_init(|| Grid { origin: Instant::now(), phase, step });

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
+use quipu_runtime::grid;
 use quipu_tls::Encryption;
 use quipu_types::{LogIndex, ShardId};
 
@@ -101,10 +102,11 @@ impl Config {
     /// Builds the configuration for openraft.
     pub(crate) fn raft(&self) -> Result<Arc<openraft::Config>, String> {
         let election_timeout_max = millis(self.election_timeout_max);
+        let half_step = grid::step(self.heartbeat_interval) / 2;
         let config = openraft::Config {
             cluster_name: "quipu".to_owned(),
             // A heartbeat is due shortly before a line of the timer grid, and waits for that line.
-            heartbeat_interval: millis(self.heartbeat_interval - self.heartbeat_interval / 12),
+            heartbeat_interval: millis(self.heartbeat_interval.saturating_sub(half_step)),
             election_timeout_min: millis(self.election_timeout_min),
             election_timeout_max,
             // This limits only the number of entries. The log reader limits the bytes.
@@ -123,8 +125,8 @@ impl Config {
             api_batch_linger_ms: Some(0),
             log_stage_capacity: Some(1),
             removed_leader_step_down: StepDownPolicy::Never,
-            // Allows a leader to be replaced when followers still receive its heartbeats but it
-            // cannot reach a quorum.
+            // A leader without a quorum sends no heartbeats, appends or snapshots for this long, and
+            // then sends for as long again. The followers that it still reaches can then replace it.
             quorum_loss_probe_interval: Some(2 * election_timeout_max + 1),
             enable_pre_vote: Some(true),
             // If a follower's disk lost flushed entries, the leader resends them immediately. Until

@@ -89,8 +89,7 @@ pub fn run(
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
     }
 
-    // Raft's timers end on the next line, so they are late by at most this step.
-    grid::enable(config.raft.heartbeat / 6);
+    grid::enable(config.raft.heartbeat);
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
