@@ -10,7 +10,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
-use futures::{Stream, stream};
+use futures::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -80,6 +80,12 @@ impl LogStore {
         Arc::clone(&self.log_size)
     }
 
+    /// A cursor over the part of `range` that the log holds, which may be empty.
+    fn cursor(&self, range: &impl RangeBounds<u64>) -> Cursor {
+        let (start, end) = self.stored_range(range).unwrap_or_default();
+        Cursor::new(&self.journal, start, end)
+    }
+
     /// The part of a range that the log holds.
     fn stored_range(&self, range: &impl RangeBounds<u64>) -> Option<(LogIndex, LogIndex)> {
         let state = self.journal.state();
@@ -125,13 +131,6 @@ async fn read(
 
 fn not_in_log(index: LogIndex) -> io::Error {
     io::Error::other(format!("entry {index} is not in the log"))
-}
-
-fn without_command(mut entry: Entry) -> Entry {
-    if let EntryPayload::Normal(command) = &mut entry.payload {
-        *command = Command::placeholder();
-    }
-    entry
 }
 
 fn decode(stored: JournalEntry) -> io::Result<Entry> {
@@ -189,8 +188,9 @@ impl Cursor {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
-    /// Yields placeholders for commands, which the state machine reads again as it applies them.
-    /// openraft collects this stream, so the commands would put a whole backlog into memory.
+    /// Yields placeholders for the commands beyond [`READ_BYTES_MAX`], and the state machine reads
+    /// those again. openraft collects this stream, so they would put a whole backlog into memory.
+    /// Other entries stay, because openraft responds to a change of members with its entry.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -198,10 +198,18 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = self.stored_range(&range).unwrap_or_default();
-        let cursor = Cursor::new(&self.journal, start, end);
-        Box::pin(stream::try_unfold(cursor, async |mut cursor| {
-            Ok(cursor.next().await?.map(|entry| (without_command(entry), cursor)))
+        let entries = stream::try_unfold(self.cursor(&range), async |mut cursor| {
+            Ok(cursor.next().await?.map(|entry| (entry, cursor)))
+        });
+        let mut bytes = 0;
+        Box::pin(entries.map_ok(move |mut entry| {
+            if let EntryPayload::Normal(command) = &mut entry.payload {
+                bytes += command.encoded.len();
+                if bytes > READ_BYTES_MAX {
+                    *command = Command::placeholder();
+                }
+            }
+            entry
         }))
     }
 
@@ -209,8 +217,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = self.stored_range(&range).unwrap_or_default();
-        let mut cursor = Cursor::new(&self.journal, start, end);
+        let mut cursor = self.cursor(&range);
         let mut entries = Vec::new();
         while let Some(entry) = cursor.next().await? {
             entries.push(entry);

@@ -147,7 +147,7 @@ async fn a_limited_read_stops_at_its_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backlog_holds_no_commands_until_it_is_applied() {
+async fn a_backlog_holds_only_its_first_commands_until_it_is_applied() {
     static LARGE: [u8; 600 << 10] = [7; 600 << 10];
     let (_place, mut log, mut applier) = Builder.build().await.expect("built");
     let entries =
@@ -157,7 +157,8 @@ async fn a_backlog_holds_no_commands_until_it_is_applied() {
 
     let backlog: Vec<Entry> = log.entries_stream(..).await.try_collect().await.expect("listed");
     assert!(backlog.iter().map(|entry| entry.log_id).eq(ids));
-    assert!(backlog.iter().all(|entry| crate::entry::encode(&entry.payload).is_empty()));
+    let is_held = |entry: &Entry| !crate::entry::encode(&entry.payload).is_empty();
+    assert!(backlog.iter().map(is_held).eq([true, false, false, false, false]));
 
     applier.apply(stream::iter(backlog).map(|entry| Ok((entry, None)))).await.expect("applied");
     assert_eq!(applier.applied_state().await.expect("read").0, Some(ids[4]));
