@@ -14,6 +14,7 @@ use quipu_peer_proto::peer_client::PeerClient;
 use tonic::transport::{Channel, Endpoint};
 
 use super::flood::restart_all;
+use super::membership::admin;
 use super::{Fault, Hit, World};
 
 /// How long an intruder waits for a response.
@@ -47,7 +48,8 @@ impl Fault for Intruders {
                 let endpoint = endpoint.local_address(Some(world.cluster.hostile_address()));
                 let channel = endpoint.timeout(WAIT).connect_lazy();
                 let mut intruder = Intruder { client: PeerClient::new(channel), receiver: *node };
-                responses += intruder.attack(known.as_ref()).await;
+                let leader = tokio::time::timeout(WAIT, metadata_leader(world)).await;
+                responses += intruder.attack(known.as_ref(), leader.ok().flatten()).await;
                 // A welcome message contains enough to impersonate the node that sent it.
                 known = intruder.meet(unknown_node(INVENTED.start)).await.ok().or(known);
             }
@@ -62,6 +64,14 @@ impl Fault for Intruders {
     }
 }
 
+/// The ballot of the metadata's leader, unless another fault hides it. A vote that names it
+/// overrides the lease. In the metadata shard, a replica has the id of its node.
+async fn metadata_leader(world: &World<'_>) -> Option<proto::Ballot> {
+    let cluster = admin(world).await.ok()?.describe_cluster().await.ok()?;
+    let shard = cluster.shards.iter().find(|shard| shard.shard == 0)?;
+    Some(proto::Ballot { term: shard.term, replica: shard.leader?, is_committed: true })
+}
+
 /// An attacker on the peer port of one node.
 #[derive(Debug)]
 struct Intruder {
@@ -71,7 +81,11 @@ struct Intruder {
 
 impl Intruder {
     /// Runs all attacks. Returns the number of messages that got a response, including rejections.
-    async fn attack(&mut self, known: Option<&proto::Identity>) -> u64 {
+    async fn attack(
+        &mut self,
+        known: Option<&proto::Identity>,
+        leader: Option<proto::Ballot>,
+    ) -> u64 {
         let mut responses = 0;
         let other_cluster =
             proto::Identity { cluster: Bytes::from_static(&[7; 16]), ..unknown_node(1) };
@@ -85,7 +99,7 @@ impl Intruder {
         }
         for term in TERMS {
             for shard in SHARDS {
-                let votes = REPLICAS.map(|replica| vote(shard, replica, term)).collect();
+                let votes = REPLICAS.map(|replica| vote(shard, replica, term, leader)).collect();
                 responses += u64::from(self.exchange(unknown_node(999), votes).await.is_ok());
             }
         }
@@ -151,13 +165,13 @@ fn unknown_node(node: u64) -> proto::Identity {
     }
 }
 
-fn vote(shard: u32, replica: u64, term: u64) -> Body {
+fn vote(shard: u32, replica: u64, term: u64, leader: Option<proto::Ballot>) -> Body {
     Body::Vote(proto::Vote {
         request: replica,
         target: Some(proto::Target { shard, replica }),
         candidate: Some(proto::Ballot { term, replica: 999, is_committed: false }),
         last: Some(proto::EntryId { term, index: u64::MAX }),
         is_pre_vote: false,
-        transfer_from: None,
+        transfer_from: leader,
     })
 }

@@ -19,7 +19,7 @@ const LEAVE_WAIT: Duration = Duration::from_secs(10);
 /// moving by then.
 const BACK_MS: u64 = 300;
 
-async fn admin(world: &World<'_>) -> Result<Admin> {
+pub(super) async fn admin(world: &World<'_>) -> Result<Admin> {
     Ok(world.cluster.operator().connect().await?.admin())
 }
 

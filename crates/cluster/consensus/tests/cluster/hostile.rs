@@ -53,14 +53,15 @@ impl Impostor {
         answer.messages.into_iter().next().unwrap().body.unwrap()
     }
 
-    async fn vote(&mut self, term: u64, is_pre_vote: bool) -> proto::Voted {
+    /// Claims that `leader` has asked for the election, so that its lease does not block the vote.
+    async fn vote(&mut self, term: u64, is_pre_vote: bool, leader: proto::Ballot) -> proto::Voted {
         let vote = proto::Vote {
             request: 1,
             target: Some(self.target),
             candidate: Some(proto::Ballot { term, replica: NODE, is_committed: false }),
             last: Some(proto::EntryId { term, index: u64::MAX }),
             is_pre_vote,
-            transfer_from: None,
+            transfer_from: Some(leader),
         };
         let answer = self.ask(Body::Vote(vote)).await;
         let Body::Voted(voted) = answer else { panic!("{answer:?}") };
@@ -118,11 +119,13 @@ async fn implausible_terms_and_snapshots_that_contradict_the_log_are_refused() {
     cluster.agree_on(&[Bytes::from_static(b"before")]).await;
     let leader = cluster.leader().await;
     let term = cluster.group(leader).status().borrow().term.get();
+    let replica = cluster.node(leader).id().get();
+    let ballot = proto::Ballot { term, replica, is_committed: true };
     for number in 1..=3 {
         let mut impostor = Impostor::meet(&mut cluster, number).await;
         for far in [u64::MAX, term + (1 << 24) + 1] {
             for is_pre_vote in [true, false] {
-                let voted = impostor.vote(far, is_pre_vote).await;
+                let voted = impostor.vote(far, is_pre_vote, ballot).await;
                 assert!(voted.unavailable.contains("refused term"), "{voted:?}");
             }
             let appended = impostor.append(far).await;
