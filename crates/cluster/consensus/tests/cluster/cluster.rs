@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quipu_consensus::{Config, ProposeError, Proposed, RaftGroup, Role};
 use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
+use crate::gate::Gate;
 use crate::node::{Addresses, Node, Plan};
 
 pub(crate) const SHARD: ShardId = ShardId::new(1);
@@ -66,6 +67,7 @@ impl Cluster {
             advertised: String::new(),
             config: config.clone(),
             disk: quipu_disk::real(),
+            install_gate: Gate::open(),
         });
         let plans: Vec<Plan> = plans.collect();
         plans.iter().for_each(|plan| std::fs::create_dir_all(&plan.directory).unwrap());

@@ -70,7 +70,8 @@ impl Gate {
         self.pass()
     }
 
-    fn pass(&self) -> io::Result<()> {
+    /// Blocks while the gate is held.
+    pub(crate) fn pass(&self) -> io::Result<()> {
         let held = self.passage.lock().unwrap();
         self.is_asked.fetch_or(*held == Passage::Held, Ordering::SeqCst);
         let passage = self.changed.wait_while(held, |at| *at == Passage::Held).unwrap();

@@ -22,6 +22,8 @@ pub(crate) struct Ledger {
     file: PathBuf,
     commands: Applied,
     durable: AppliedState,
+    /// Called before a snapshot is installed. It may block.
+    pub(crate) on_install: Box<dyn Fn() + Send>,
 }
 
 impl Ledger {
@@ -32,7 +34,8 @@ impl Ledger {
             Err(_) => (AppliedState::default(), Vec::new()),
         };
         let commands = Arc::new(Mutex::new(commands));
-        (Self { file, commands: Arc::clone(&commands), durable }, commands)
+        let on_install = Box::new(|| {});
+        (Self { file, commands: Arc::clone(&commands), durable, on_install }, commands)
     }
 
     fn write(&mut self, state: AppliedState) -> Result<(), StateMachineError> {
@@ -133,6 +136,7 @@ impl StateMachine for Ledger {
         state: AppliedState,
         received: Box<dyn SnapshotReceiver>,
     ) -> Result<(), StateMachineError> {
+        (self.on_install)();
         let received = received.into_any().downcast::<Receiver>().expect("created by receiver()");
         *self.commands.lock().unwrap() = received.commands;
         self.write(state)

@@ -21,6 +21,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
 use crate::cluster::{until, until_async};
+use crate::gate::Gate;
 use crate::ledger::{Applied, Ledger};
 
 /// The address book, which the test fills in.
@@ -53,6 +54,8 @@ pub(crate) struct Plan {
     pub(crate) advertised: String,
     pub(crate) config: Config,
     pub(crate) disk: Arc<dyn Disk>,
+    /// Each installation of a snapshot passes it.
+    pub(crate) install_gate: Arc<Gate>,
 }
 
 /// Threads of a node.
@@ -160,7 +163,9 @@ impl Node {
     /// Opens a replica. Its replica id equals the node id.
     pub(crate) async fn open(&self, shard: ShardId) -> Result<RaftGroup, OpenRaftGroupError> {
         let file = self.plan.directory.join(format!("checkpoint-{shard}"));
-        let (ledger, applied) = Ledger::open(file);
+        let (mut ledger, applied) = Ledger::open(file);
+        let gate = Arc::clone(&self.plan.install_gate);
+        ledger.on_install = Box::new(move || gate.pass().unwrap());
         self.ledgers.lock().unwrap().insert(shard, applied);
         let journal = self.journal.as_ref().unwrap().group(shard);
         let replica = ReplicaId::new(self.plan.node.get());

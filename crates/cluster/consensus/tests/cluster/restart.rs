@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use quipu_consensus::{Config, OpenRaftGroupError, Role};
+use quipu_runtime::{Clock, Deadline};
 use quipu_types::LogIndex;
 
-use crate::cluster::{Cluster, SHARD, commands, steady, until};
+use crate::cluster::{Cluster, SHARD, TIMEOUT, commands, steady, until};
 use crate::gate::{Gate, GatedDisk};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -37,7 +38,7 @@ async fn all_nodes_come_back_with_everything() {
 
 /// A follower that was down while the others purged their journals gets a snapshot.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_behind_the_purge_point_gets_a_snapshot() {
+async fn a_follower_behind_the_purge_point_gets_a_snapshot_and_confirms_reads_meanwhile() {
     let config = Config { entries_kept: 10, ..steady() };
     let mut cluster = Cluster::start(config).await;
     let number = cluster.leader().await;
@@ -56,7 +57,19 @@ async fn a_follower_behind_the_purge_point_gets_a_snapshot() {
         (purged.index >= LogIndex::new(covered.get() - 10)).then_some(())
     })
     .await;
+
+    let gate = Arc::clone(&cluster.plan_of(away).install_gate);
+    gate.hold();
     cluster.start_node(away).await;
+    until("the installation to begin", || gate.is_asked().then_some(())).await;
+    // The leader now has a quorum only with the follower that is installing.
+    let other = away % 3 + 1;
+    cluster.kill(other);
+    let read = leader.ensure_linearizable(Deadline::after(&Clock::system(), TIMEOUT)).await;
+    gate.release();
+    read.unwrap();
+    cluster.start_node(other).await;
+
     let mut expected = vec![Bytes::from_static(b"before")];
     expected.extend(all);
     cluster.agree_on(&expected).await;
