@@ -89,12 +89,6 @@ fn rewrite(text: &str) -> String {
             continue;
         }
 
-        if let Some((bytes, replacement)) = respelling(rest, is_in_class) {
-            out += replacement;
-            rest = &rest[bytes..];
-            continue;
-        }
-
         match rest.as_bytes() {
             // This brace belongs to the escape.
             [b'\\', b'p' | b'P' | b'u', b'{', ..] => copy_bytes = 3,
@@ -115,20 +109,6 @@ fn rewrite(text: &str) -> String {
         rest = &rest[copy_bytes..];
     }
     out
-}
-
-/// If a text starts with an escape or a class that `regex_syntax` lacks, returns its length and an
-/// equivalent.
-fn respelling(text: &str, is_in_class: bool) -> Option<(usize, &'static str)> {
-    match text.as_bytes() {
-        // With a further digit it is an octal escape, which is not supported.
-        [b'\\', b'0', b'0'..=b'9', ..] => None,
-        [b'\\', b'0', ..] => Some((2, r"\x00")),
-        [b'\\', b'b', ..] if is_in_class => Some((2, r"\x08")),
-        [b'[', b'^', b']', ..] if !is_in_class => Some((3, r"[\x00-\x{10FFFF}]")),
-        [b'[', b']', ..] if !is_in_class => Some((2, r"[^\x00-\x{10FFFF}]")),
-        _ => None,
-    }
 }
 
 /// `jsonschema_regex` translates a valid backreference to a conditional, which starts with `(?(`.
