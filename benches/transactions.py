@@ -36,7 +36,7 @@ class Driver:
     def __init__(self, cluster: Fixture, producers: int):
         cluster.create_topic("bench", 3)
         self.home = cluster.home
-        self.program = cluster.start([*optimized(install.java(HERE / "java", "4.4.0")), "TransactionRate", str(producers)])
+        self.program = cluster.start([*optimized(install.java(HERE / "java")), "TransactionRate", str(producers)])
 
     def rate(self, records: int, seconds: int) -> float:
         number = len(self.program.lines())

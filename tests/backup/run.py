@@ -368,7 +368,7 @@ def install_tools() -> dict:
     install.require("curl", "--version")
     seaweed.executable()
     kafka = {"confluent": clients.confluent(), "kafka-python": clients.kafka_python()}
-    kafka |= {"java-3": clients.java("3.9.2"), "java-4": clients.java("4.4.0")}
+    kafka |= {"java-3": clients.java_3(), "java-4": clients.java()}
     kafka |= {"franz-go": clients.franz_go(), "kafkajs": clients.kafkajs()}
     tink = install.python(HERE / "requirements.txt")
     return {"kafka": kafka, "tink": tink, "python": install.python(ROOT / "clients/python/tests/requirements.txt")}

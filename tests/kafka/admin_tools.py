@@ -94,7 +94,7 @@ def the_transactions_tool_describes_an_open_transaction_and_finds_none_hanging(c
 
     cluster.create_topic("ledger", 1)
     login = cluster.token_login("teller", "publish:ledger", "join:teller-0")
-    cluster.run(clients.java("4.4.0").command("open", "ledger", "teller-0"), **login)
+    cluster.run(clients.java().command("open", "ledger", "teller-0"), **login)
     tools = Tools(cluster, java, "examiner", "inspect", "describe:*", "subscribe:ledger")
     partition = ["--topic=ledger", "--partition=0"]
 

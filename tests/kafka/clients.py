@@ -140,8 +140,12 @@ def kafkajs() -> Program:
     return Program(install.node(HERE / "node/package.json"), HERE / "node/with_kafkajs.js", ("none", "gzip"))
 
 
-def java(version: str) -> Program:
-    return Program(install.java(HERE / "java", version), "Main")
+def java() -> Program:
+    return Program(install.java(HERE / "java"), "Main")
+
+
+def java_3() -> Program:
+    return Program(install.java(HERE / "java", install.JAVA_3), "Main")
 
 
 def franz_go() -> Program:

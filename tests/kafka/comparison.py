@@ -6,7 +6,7 @@ from node import Fixture, assert_equal, until
 
 
 def tools() -> tuple[clients.Program, SingleBroker]:
-    return clients.java("4.4.0"), SingleBroker()
+    return clients.java(), SingleBroker()
 
 
 def outcomes(node: Fixture, java: clients.Program) -> dict[str, str]:

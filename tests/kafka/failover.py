@@ -22,7 +22,7 @@ PARTITIONS = 6
 
 
 def both_clients() -> dict[str, Program]:
-    return {"confluent-kafka": clients.confluent(), "java": clients.java("4.4.0")}
+    return {"confluent-kafka": clients.confluent(), "java": clients.java()}
 
 
 def now() -> float:

@@ -18,7 +18,7 @@ ZSTD_SYS = "2.1.2+zstd.1.5.7"
 RSKAFKA = "0.6.0"
 RSKAFKA_TESTS = ("client", "consumer", "producer", "produce_consume")
 KAFKA = "4.3.1"
-CONNECT = "4.4.0"
+CONNECT = install.JAVA_4
 JOBS = os.environ.get("CARGO_BUILD_JOBS", str(os.cpu_count()))
 
 

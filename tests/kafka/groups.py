@@ -27,7 +27,7 @@ Place = tuple[str, int]
 
 
 def java() -> Program:
-    client = clients.java("4.4.0")
+    client = clients.java()
     # Several JVMs run concurrently.
     return with_consumer_protocol(Program([*client.runtime, "-Xmx128m", "-XX:-UsePerfData"], client.main))
 
@@ -208,7 +208,7 @@ def a_regex_selects_a_new_topic_but_not_a_denied_one(cluster: Cluster, programs:
 
 def classic_members_are_replaced_one_at_a_time_and_back(cluster: Fixture, programs: Clients) -> None:
     """A program exits at its first error. Quipu lets the new members wait, and Apache Kafka converts the group."""
-    classic = Clients(clients.java("4.4.0"), clients.confluent(), clients.franz_go())
+    classic = Clients(clients.java(), clients.confluent(), clients.franz_go())
     group = Workload(cluster, "upgrade")
     group.start(classic)
     for successors in (programs, classic):

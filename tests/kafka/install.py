@@ -13,6 +13,9 @@ from typing import Callable
 from suite_outcome import CannotRun
 
 CACHE = Path.home() / ".cache/quipu/kafka"
+# The tested versions of kafka-clients.
+JAVA_3 = "3.9.2"
+JAVA_4 = "4.4.0"
 # A JVM that runs for seconds starts faster without the optimizing compiler and parallel collection.
 JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
@@ -112,7 +115,7 @@ def jars(pom: Path, version: str) -> str:
     return (cached(f"jars-{version}", [pom], resolve) / "path").read_text()
 
 
-def java(project: Path, version: str) -> list:
+def java(project: Path, version: str = JAVA_4) -> list:
     """The command that starts Java with a version of kafka-clients and the project's classes."""
     pom, sources = project / "pom.xml", sorted(project.glob("*.java"))
     libraries = jars(pom, version)

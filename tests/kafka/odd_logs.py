@@ -75,8 +75,8 @@ def all_clients() -> dict:
         "debian-confluent-kafka": clients.debian_confluent(),
         "kafka-python": clients.kafka_python(),
         "kafkajs": clients.kafkajs(),
-        "java-3": clients.java("3.9.2"),
-        "java-4": clients.java("4.4.0"),
+        "java-3": clients.java_3(),
+        "java-4": clients.java(),
         "franz-go": clients.franz_go(),
         "sarama": clients.sarama(),
         "kafka-go": clients.kafka_go(),
@@ -84,7 +84,7 @@ def all_clients() -> dict:
 
 
 def java_and_kafka_go() -> dict:
-    return {"java-4": clients.java("4.4.0"), "kafka-go": clients.kafka_go()}
+    return {"java-4": clients.java(), "kafka-go": clients.kafka_go()}
 
 
 def apache_kafka() -> SingleBroker:

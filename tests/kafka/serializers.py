@@ -38,7 +38,7 @@ def node() -> Serializers:
 
 
 def java() -> Serializers:
-    return Serializers(Program(install.java(PROGRAMS / "java", "3.9.2"), "Main"), ("AVRO", "PROTOBUF"))
+    return Serializers(Program(install.java(PROGRAMS / "java", install.JAVA_3), "Main"), ("AVRO", "PROTOBUF"))
 
 
 def exchange(cluster: Cluster, client: Serializers, prefix: str, subject: str = "", **login: str) -> None:

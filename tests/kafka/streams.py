@@ -17,7 +17,7 @@ PAUSE_MAX_MS = 10_000
 
 
 def java() -> list:
-    return install.java(HERE / "with_streams", "4.4.0")
+    return install.java(HERE / "with_streams")
 
 
 def count_words(cluster: Cluster, runtime: list, name: str, end: Callable[[int], None]) -> None:

@@ -19,16 +19,16 @@ Transform = Callable[[list[str]], list[str]]
 
 
 def spring() -> Program:
-    return Program(install.java(HERE / "with_spring", "4.4.0"), "Copy")
+    return Program(install.java(HERE / "with_spring"), "Copy")
 
 
 def flink() -> Program:
-    return Program(install.java(HERE / "with_flink", "4.4.0"), "Copy")
+    return Program(install.java(HERE / "with_flink"), "Copy")
 
 
 def readers() -> dict[str, Program | Kcat]:
     others = {it.__name__: it() for it in (Kcat, clients.confluent, clients.kafka_python, clients.kafkajs, clients.franz_go)}
-    return others | {f"java-{it}": clients.java(it) for it in ("3.9.2", "4.4.0")}
+    return others | {"java-3": clients.java_3(), "java-4": clients.java()}
 
 
 def login(cluster: Nodes, user: str, *rules: str) -> dict[str, str]:
