@@ -28,7 +28,6 @@ use crate::machine::{Applier, Machine};
 use crate::network::Network;
 use crate::peer_channel::Connector;
 use crate::peers::{PeerStatus, Peers};
-use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::status::{LeaderHint, RaftGroupStatus};
 use crate::type_config::RaftVote;
@@ -139,9 +138,7 @@ impl Consensus {
         let log_size = log.log_size();
         let terms = log.terms();
         let has_own_vote = terms.vote().is_some_and(|it| it.leader_id.voted_for == replica.get());
-        let reads = Arc::new(ReadIndex::default());
-        let network =
-            Network::new(Arc::clone(&self.peers), shard, terms.clone(), Arc::clone(&reads));
+        let network = Network::new(Arc::clone(&self.peers), shard, terms.clone());
         let applier = Applier::new(machine.clone(), journal.clone());
         let raft = Raft::new(replica.get(), raft_config, network, log, applier).await.map_err(
             |error| match machine.stopped_at() {
@@ -176,7 +173,6 @@ impl Consensus {
             machine,
             journal,
             terms,
-            reads,
             log_size,
             peers,
             config,

@@ -19,7 +19,6 @@ use crate::machine::{Applier, Machine};
 use crate::metrics::RaftGroupMetrics;
 use crate::peers::Peers;
 use crate::pending::Pending;
-use crate::read_index::ReadIndex;
 use crate::status::{self, Leadership, Positions, RaftGroupStatus, Role};
 use crate::type_config::{LogId, RaftVote, TypeConfig};
 
@@ -49,7 +48,6 @@ struct Inner {
     machine: Machine,
     journal: RaftGroupJournal,
     terms: Terms,
-    reads: Arc<ReadIndex>,
     log_size: Arc<Mutex<LogSize>>,
     checkpointing: tokio::sync::Mutex<()>,
     peers: Arc<Peers>,
@@ -74,7 +72,6 @@ pub(crate) struct Parts {
     pub(crate) machine: Machine,
     pub(crate) journal: RaftGroupJournal,
     pub(crate) terms: Terms,
-    pub(crate) reads: Arc<ReadIndex>,
     pub(crate) log_size: Arc<Mutex<LogSize>>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) config: Config,
@@ -91,7 +88,6 @@ impl RaftGroup {
             machine: parts.machine,
             journal: parts.journal,
             terms: parts.terms,
-            reads: parts.reads,
             log_size: parts.log_size,
             checkpointing: tokio::sync::Mutex::new(()),
             peers: parts.peers,

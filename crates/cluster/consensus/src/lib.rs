@@ -53,7 +53,6 @@ mod peer_service;
 mod peers;
 mod pending;
 mod raft_runtime;
-mod read_index;
 mod rejection;
 mod secure;
 mod snapshot;

@@ -27,7 +27,6 @@ use crate::bounds::Terms;
 use crate::flushes::DISK_STUCK_AFTER;
 use crate::link::{Disconnected, Link, PeerResponse};
 use crate::peers::Peers;
-use crate::read_index::ReadIndex;
 use crate::snapshot::SnapshotData;
 use crate::type_config::{RaftVote, ReplicaLocation, TypeConfig};
 use crate::wire;
@@ -36,6 +35,8 @@ mod acked;
 mod probe;
 mod send_snapshot;
 mod session;
+#[cfg(test)]
+mod tests;
 
 use acked::Acked;
 use session::Session;
@@ -65,20 +66,14 @@ pub(crate) struct Network {
     peers: Arc<Peers>,
     shard: ShardId,
     terms: Terms,
-    reads: Arc<ReadIndex>,
     /// The acknowledged log index of each replica. It is stored here, and shared with the replica's
     /// clients, because openraft re-creates the clients.
     acked: BTreeMap<u64, Arc<Mutex<Acked>>>,
 }
 
 impl Network {
-    pub(crate) const fn new(
-        peers: Arc<Peers>,
-        shard: ShardId,
-        terms: Terms,
-        reads: Arc<ReadIndex>,
-    ) -> Self {
-        Self { peers, shard, terms, reads, acked: BTreeMap::new() }
+    pub(crate) const fn new(peers: Arc<Peers>, shard: ShardId, terms: Terms) -> Self {
+        Self { peers, shard, terms, acked: BTreeMap::new() }
     }
 
     fn client(&mut self, replica: u64, node: NodeId, priority: Priority) -> Client {
@@ -91,8 +86,7 @@ impl Network {
         let acked = Arc::clone(self.acked.entry(replica).or_default());
         let peers = Arc::clone(&self.peers);
         let terms = self.terms.clone();
-        let reads = Arc::clone(&self.reads);
-        Client { peers, terms, reads, node, target, acked, priority }
+        Client { peers, terms, node, target, acked, priority }
     }
 }
 
@@ -113,7 +107,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     peers: Arc<Peers>,
     terms: Terms,
-    reads: Arc<ReadIndex>,
     node: NodeId,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,

@@ -4,6 +4,7 @@ use std::future::Future;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError, RaftError};
 use openraft::raft::ClientWriteResult;
 use quipu_runtime::Deadline;
@@ -188,9 +189,10 @@ impl RaftGroup {
     /// Returns the term in which a quorum confirmed this replica as the leader.
     async fn confirmed_leader(&self, deadline: Deadline) -> Result<LeaderOfTerm, ReadIndexError> {
         let clock = self.inner.peers.clock();
-        let read = self.inner.reads.confirm(&self.inner.raft);
+        let read = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let result = deadline.timeout(clock, read).await.map_err(|_| ReadIndexError::Deadline)?;
-        result.map_err(|error| self.read_index_error(&error))
+        let read_at = result.map_err(|error| self.read_index_error(&error))?;
+        Ok(*read_at.committed_leader_id())
     }
 
     fn read_index_error(

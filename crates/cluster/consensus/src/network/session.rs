@@ -4,6 +4,10 @@
 //! numbered and responses are cumulative. The session fails when its link closes, or when the
 //! follower stops responding, so that it does not block journal purging. The time that a request
 //! waits for a slow link does not count.
+//!
+//! A linearizable read needs responses to requests that were sent after it began (Raft §8). openraft
+//! credits a response to the earliest request that ends at its log id. A session may therefore delay
+//! or replace a request, but must never report a response that it received before the request.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -27,7 +31,6 @@ use crate::bounds::Terms;
 use crate::data_queue::WrittenAt;
 use crate::link::{Disconnected, Link};
 use crate::peers::Peers;
-use crate::read_index::{ReadIndex, Round};
 use crate::type_config::TypeConfig;
 use crate::wire;
 
@@ -47,7 +50,6 @@ pub(super) struct Session<S> {
     link: Arc<Link>,
     peers: Arc<Peers>,
     terms: Terms,
-    reads: Arc<ReadIndex>,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,
     priority: Priority,
@@ -78,7 +80,6 @@ pub(super) struct Session<S> {
 
 struct InFlight {
     number: u64,
-    round: Round,
     /// The index of the request's last entry or, if the request has no entries, of the preceding
     /// entry.
     last: Option<u64>,
@@ -103,7 +104,6 @@ impl<S> Session<S> {
             link,
             peers: Arc::clone(&client.peers),
             terms: client.terms.clone(),
-            reads: Arc::clone(&client.reads),
             target: client.target,
             acked: Arc::clone(&client.acked),
             priority: client.priority,
@@ -149,9 +149,8 @@ impl<S> Session<S> {
             .or(request.prev_log_id.as_ref())
             .map(|id| id.index);
         let number = self.requests_sent;
-        let round = self.reads.round(&request.vote);
         let written_at = self.enqueue(Body::Append(append))?;
-        self.in_flight.push_back(InFlight { number, round, last, bytes, written_at });
+        self.in_flight.push_back(InFlight { number, last, bytes, written_at });
         self.in_flight_bytes += bytes;
 
         self.throttle_pause =
@@ -255,13 +254,11 @@ impl<S> Session<S> {
         response: proto::Appended,
     ) -> Result<Option<AppendResult<TypeConfig>>, Failure> {
         self.responded_at = Instant::now();
-        let mut round = None;
         while let Some(first) = self.in_flight.front()
             && first.number <= response.number
         {
             self.in_flight_bytes -= first.bytes;
             self.responded_up_to = self.responded_up_to.max(first.last);
-            round = Some(first.round);
             self.in_flight.pop_front();
         }
 
@@ -271,12 +268,6 @@ impl<S> Session<S> {
         };
         if let Err(why) = self.check(&result) {
             return Err(self.fail(why));
-        }
-
-        // A follower that reports a conflict has accepted the leader too.
-        let is_leader_accepted = !matches!(result, Err(AppendError::HigherVote(_)));
-        if is_leader_accepted && let Some(round) = round {
-            self.reads.record_accepted(self.target.replica, round);
         }
 
         if let Some(lost) = self.acked.lock().record_response(&result) {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
-use openraft::Raft;
 use openraft::raft::{AppendError, AppendResult, VoteResponse};
+use openraft::{Raft, ReadPolicy};
 use quipu_journal::Journal;
 use quipu_peer_proto as proto;
 use quipu_peer_proto::message::Body;
@@ -15,7 +15,6 @@ use quipu_runtime::{Clock, Fatal, TaskGroup};
 use quipu_types::{ClusterId, DirectoryId, Incarnation, NodeId, ShardId, StartHistory, StartId};
 use tokio::task::unconstrained;
 
-use super::{FOLLOWER, LEADER};
 use crate::config::Config;
 use crate::flushes::Flushes;
 use crate::identity::{AddressBook, PeerIdentity};
@@ -26,10 +25,11 @@ use crate::machine::{Applier, Machine};
 use crate::network::Network;
 use crate::peer_channel::PeerChannel;
 use crate::peers::Peers;
-use crate::read_index::ReadIndex;
 use crate::type_config::{RaftVote, ReplicaLocation, TypeConfig};
 use crate::wire;
 
+const LEADER: u64 = 1;
+const FOLLOWER: u64 = 2;
 const SHARD: ShardId = ShardId::new(1);
 /// No timer of the leader expires before this time.
 const WAIT: Duration = Duration::from_secs(60);
@@ -59,7 +59,6 @@ fn peers() -> Arc<Peers> {
 
 struct Leader {
     raft: Raft<TypeConfig, Applier>,
-    reads: Arc<ReadIndex>,
     _journal: Journal,
     _directory: tempfile::TempDir,
 }
@@ -86,10 +85,9 @@ impl Leader {
             election_timeout_max: 180_000,
             ..openraft::Config::default()
         };
-        let reads = Arc::new(ReadIndex::default());
-        let network = Network::new(peers, SHARD, log.terms(), Arc::clone(&reads));
+        let network = Network::new(peers, SHARD, log.terms());
         let raft = Box::pin(Raft::new(LEADER, Arc::new(config), network, log, applier));
-        Self { raft: raft.await.unwrap(), reads, _journal: journal, _directory: directory }
+        Self { raft: raft.await.unwrap(), _journal: journal, _directory: directory }
     }
 
     /// Wins the election, and commits enough that further appends are pipelined.
@@ -191,7 +189,7 @@ async fn read_from_a_deposed_leader(leader: &Leader, follower: &mut Follower) {
     assert!(is_pending(&mut second_write));
     let second = follower.accept_until(|append| !append.entries.is_empty()).await;
 
-    let mut read = Box::pin(leader.reads.confirm(&leader.raft));
+    let mut read = Box::pin(leader.raft.ensure_linearizable(ReadPolicy::ReadIndex));
     assert!(is_pending(&mut read));
     leader.settle().await;
 
