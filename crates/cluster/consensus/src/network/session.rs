@@ -130,8 +130,10 @@ impl<S> Session<S> {
         if self.in_flight.is_empty() {
             return true;
         }
+        // The delayed request has a place, so that sending it cannot block a read of `input`.
+        let requests = self.in_flight.len() + usize::from(self.delayed_request.is_some());
         self.probe.is_none()
-            && self.in_flight.len() < limits::PEER_APPENDS_IN_FLIGHT_MAX
+            && requests < limits::PEER_APPENDS_IN_FLIGHT_MAX
             && self.in_flight_bytes < WINDOW_BYTES
             && (self.is_input_pending || !self.link.data().is_full())
     }
