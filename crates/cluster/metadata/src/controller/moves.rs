@@ -51,10 +51,11 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
     )
     .await;
 
-    let members = controller.group.members();
+    // A node remains a voter or the leader of the metadata group until another has replaced it.
+    let mut needed = controller.group.members();
+    needed.retain(|member| member.is_voter || member.replica == controller.group.replica());
     for node in nodes_to_remove(image) {
-        // The node remains a voter of the metadata group until another node has replaced it.
-        if members.iter().any(|member| member.is_voter && member.node == node) {
+        if needed.iter().any(|member| member.node == node) {
             continue;
         }
         match controller.propose(Command::RemoveNode { node }).await {

@@ -136,6 +136,11 @@ fn next_step(
         }
     }
 
+    // A demoted voter may campaign until it knows that its demotion is committed.
+    if !voters.contains(&own) {
+        return Some(Step::HandOver(voters.into_iter().collect()));
+    }
+
     // Founders that have not registered yet still count as voters.
     let pending_founders = image.pending_founders();
     let wanted_count = voters_wanted(image.hosts().count() + pending_founders);
@@ -366,6 +371,15 @@ mod tests {
         let after = members(&[2, 3, 4], &[1]);
         assert_eq!(next_step(&gone, &after, two, |_| true), Some(Step::Forget(vec![ONE])));
         assert_eq!(next_step(&gone, &members(&[2, 3, 4], &[]), two, |_| true), None);
+    }
+
+    #[test]
+    fn a_learner_that_has_won_an_election_hands_over() {
+        let demoted = members(&[2, 3, 4], &[1]);
+        let handed = Some(Step::HandOver([2, 3, 4].map(ReplicaId::new).to_vec()));
+        for leaving in [&[1][..], &[]] {
+            assert_eq!(next_step(&image(4, leaving), &demoted, ONE, |_| true), handed);
+        }
     }
 
     #[test]
