@@ -81,10 +81,10 @@ def rskafka() -> Path:
         options = [f"--jobs={JOBS}", f"--target-dir={target}", *(f"--config={it}" for it in settings)]
         tests = [f"--test={it}" for it in RSKAFKA_TESTS]
         environment = {**os.environ, "CFLAGS": "-DZSTD_NO_INLINE"}
-        require("cargo", "test", "--no-run", *options, *tests, cwd=source, env=environment)
-        for name in RSKAFKA_TESTS:
-            (executable,) = (it for it in target.glob(f"debug/deps/{name}-*") if not it.suffix)
-            executable.rename(directory / name)
+        built = require("cargo", "test", "--no-run", "--message-format=json", *options, *tests, cwd=source, env=environment)
+        for message in map(json.loads, built.splitlines()):
+            if message.get("executable"):
+                Path(message["executable"]).rename(directory / message["target"]["name"])
         (directory / "lib").symlink_to(library)
         shutil.rmtree(target)
 

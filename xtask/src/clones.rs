@@ -134,26 +134,28 @@ fn parse(text: &str) -> BTreeMap<String, Noted> {
     text.lines().filter_map(line).collect()
 }
 
-/// Whether a compiled unit belongs to the product. `cargo xtask` compiles this program and its
+/// Whether a package belongs to the product. `cargo xtask` compiles this program and its
 /// dependencies before it can record anything, so those must not count.
-fn is_product(unit: &str) -> bool {
-    unit.starts_with("quipu-") && !unit.starts_with("quipu-failpoint-names-")
+fn is_product(package: &str) -> bool {
+    package.starts_with("quipu") && package != "quipu-failpoint-names"
 }
 
-/// The last time at which cargo compiled any part of the product.
+/// The last time at which cargo compiled any part of the product. It keeps each compiled unit in
+/// `PROFILE/build/PACKAGE/HASH`.
 fn newest_build() -> Result<SystemTime> {
     let mut newest = UNIX_EPOCH;
     for profile in ["debug", "release"] {
-        let units = in_target_dir(profile).join(".fingerprint");
-        let Ok(units) = fs::read_dir(units) else { continue };
-        for unit in units {
-            let unit = unit?;
-            if !is_product(&unit.file_name().to_string_lossy()) {
+        let Ok(packages) = fs::read_dir(in_target_dir(profile).join("build")) else { continue };
+        for package in packages {
+            let package = package?;
+            if !is_product(&package.file_name().to_string_lossy()) {
                 continue;
             }
-            let stamp = unit.path().join("invoked.timestamp");
-            if let Ok(time) = fs::metadata(stamp).and_then(|it| it.modified()) {
-                newest = newest.max(time);
+            for unit in fs::read_dir(package.path())? {
+                let stamp = unit?.path().join("fingerprint/invoked.timestamp");
+                if let Ok(time) = fs::metadata(stamp).and_then(|it| it.modified()) {
+                    newest = newest.max(time);
+                }
             }
         }
     }
@@ -183,9 +185,8 @@ mod tests {
 
     #[test]
     fn this_program_is_no_part_of_the_product() {
-        let of_product =
-            ["quipu-broker-1a2b", "quipu-failpoint-names-1", "xtask-1a2b", "anyhow-1a2b"];
-        assert_eq!(of_product.map(is_product), [true, false, false, false]);
+        let of_product = ["quipu", "quipu-broker", "quipu-failpoint-names", "xtask", "anyhow"];
+        assert_eq!(of_product.map(is_product), [true, true, false, false, false]);
     }
 
     #[test]

@@ -306,7 +306,7 @@ pub fn quipu_binary() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let test = std::env::current_exe()?;
-    let found = test.ancestors().skip(1).take(3).map(|dir| dir.join("quipu")).find(|p| p.is_file());
+    let found = test.ancestors().map(|dir| dir.join("quipu")).find(|p| p.is_file());
     found
         .context("no quipu binary next to the test binary: run `cargo xtask test`, which builds it")
 }
