@@ -19,7 +19,12 @@ install -D -m 0644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-ce
 
 # "name => /path (address)", and the loader as "/path (address)".
 ldd "$binary" | awk '$2 == "=>" && $3 ~ /^\// { print $3 } $1 ~ /^\// { print $1 }' | while read -r library; do
-    install -D -m 0755 "$(readlink -f "$library")" "$root$library"
+    # The root has no cache of the loader, which then searches only its default directories.
+    case $library in
+        /lib/* | /lib64/* | /usr/lib/*) place=$library ;;
+        *) place=/usr/lib/${library##*/} ;;
+    esac
+    install -D -m 0755 "$(readlink -f "$library")" "$root$place"
 done
 
 printf 'root:x:0:0:root:/:/sbin/nologin\nquipu:x:%s:%s:quipu:/var/lib/quipu:/sbin/nologin\n' "$user" "$user" >"$root/etc/passwd"

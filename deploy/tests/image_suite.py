@@ -130,8 +130,9 @@ def check_root(context: Context) -> None:
         libraries = {name for name in files if ".so" in Path(name).name}
         ensure(files - libraries == FILES | {"usr/bin/quipu"}, f"{sorted(files - libraries - FILES)}")
         linked = subprocess.run(["ldd", context.product.binary], capture_output=True, text=True).stdout
-        wanted = {path.lstrip("/") for path in re.findall(r"(/\S+) \(0x", linked)}
-        ensure(wanted and wanted == libraries, f"linked with {sorted(wanted)}, the root has {sorted(libraries)}")
+        wanted = sorted(Path(path).name for path in re.findall(r"(/\S+) \(0x", linked))
+        present = sorted(Path(path).name for path in libraries)
+        ensure(wanted and wanted == present, f"linked with {wanted}, the root has {present}")
         for path in root.rglob("*"):
             mode = path.lstat().st_mode
             ensure(not mode & (stat.S_ISUID | stat.S_ISGID), f"{path} is setuid")

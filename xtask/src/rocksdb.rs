@@ -80,16 +80,23 @@ pub(crate) struct Library {
     name: &'static str,
     compiler: &'static str,
     optimisation: &'static str,
+    /// Whether the compiler's C++ library is linked statically. The compiler may be newer than the
+    /// libraries of the system, and a release must run with those.
+    is_runtime_static: bool,
 }
 
 /// The library of release builds and benchmarks.
 pub(crate) const RELEASE: Library =
-    Library { name: "rocksdb", compiler: "g++", optimisation: "-O1" };
+    Library { name: "rocksdb", compiler: "g++", optimisation: "-O1", is_runtime_static: true };
 
 /// The library of all debug builds, which compiles in less than half the time. g++ gains little from
 /// `-O0`. The build script of `quipu-kv` knows its name, and keeps it out of releases.
-pub(crate) const DEBUG: Library =
-    Library { name: "debug-rocksdb", compiler: "clang++", optimisation: "-O0" };
+pub(crate) const DEBUG: Library = Library {
+    name: "debug-rocksdb",
+    compiler: "clang++",
+    optimisation: "-O0",
+    is_runtime_static: false,
+};
 
 impl Library {
     /// The environment variables that point cargo to this library. A different value would recompile
@@ -136,6 +143,12 @@ impl Library {
             run::lock(&dir.join("compile.lock"), "another task, which is compiling RocksDB")?;
         if self.is_compiled() {
             return Ok(());
+        }
+        if self.is_runtime_static {
+            // The linker searches this directory first, and finds only the static library there.
+            let runtime = run::output(self.compiler, &["-print-file-name=libstdc++.a"])?;
+            fs::copy(&runtime, dir.join("libstdc++.a"))
+                .with_context(|| format!("copy {runtime}"))?;
         }
         let sources = Sources::find()?;
         run::say(&format!(

@@ -90,7 +90,10 @@ fn libraries(root: &Path) -> Result<String> {
         "Source: quipu\n\nPackage: quipu\nArchitecture: any\n",
         0o644,
     )?;
+    // Search Debian's libraries first. Those of another compiler belong to no package.
+    let triplet = output(Command::new("dpkg-architecture").arg("-qDEB_HOST_MULTIARCH"))?;
     let mut ask = Command::new("dpkg-shlibdeps");
+    ask.arg(format!("-l/usr/lib/{triplet}"));
     ask.arg("-O").arg(root.join("usr/bin/quipu")).current_dir(&scratch);
     let said = output(&mut ask)?;
     let list =
