@@ -138,6 +138,8 @@ impl Suite {
         // This unstable option is the only way to get the duration of each test. The variable
         // enables it in the test harness.
         command.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "1");
+        // A test that starts cargo must not leave a cache which says that the compiler is a nightly.
+        command.env("CARGO_CACHE_RUSTC_INFO", "0");
         command.args(["--include-ignored", "--exact"]).args(tests);
 
         let is_chosen = std::env::var_os("RUST_TEST_THREADS").is_some();
