@@ -424,16 +424,17 @@ const SETTINGS: &[Setting] = &[
         key: "raft.election-min",
         kind: Kind::Duration { min_ms: 100, max_ms: 60_000 },
         default: Some("1s"),
-        doc: "Minimum election timeout: how long a follower waits without contact from the leader \
-             before it starts an election. A broken connection is detected immediately and does \
-             not wait for this timeout.",
+        doc: "Minimum election timeout. A follower that has not heard from its leader for \
+             raft.election-max waits a further random time between the two timeouts, and then \
+             starts an election. It does not wait if a majority has lost the leader's node.",
     },
     Setting {
         key: "raft.election-max",
         kind: Kind::Duration { min_ms: 200, max_ms: 120_000 },
         default: Some("2s"),
-        doc: "Maximum election timeout. It must be at least 1.5 times raft.election-min, so that \
-             two nodes rarely start an election at the same time.",
+        doc: "Maximum election timeout, and how long a node may be silent before the others count \
+             it as lost. They detect a broken connection immediately. It must be at least 1.5 \
+             times raft.election-min, so that two nodes rarely start an election at the same time.",
     },
     Setting {
         key: "limits.connections",
