@@ -3,7 +3,8 @@
 //! Since version 4.0, that client caches the leaders of partitions, and drops an entry only after a
 //! request to the cached leader was sent and has failed. If it cannot connect to that node, a call
 //! waits for its timeout, which is a minute (KAFKA-20673). So it gets this node's address for the
-//! absent node's id. This node rejects the request, and the client looks up the leader.
+//! absent node's id. This node rejects the request, and the client looks up the leader. Version 4.4
+//! has a fix of its own.
 //!
 //! A client keeps such a connection under the absent node's id, so it is closed when that node
 //! returns. See `docs/adr/2026-12-28-kafka-failover.md`.
