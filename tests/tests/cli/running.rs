@@ -65,6 +65,22 @@ async fn a_node_logs_ignored_signals_and_settings_and_its_fatal_error_as_json() 
     Ok(())
 }
 
+/// The exit handlers destroy RocksDB's global locks, so a thread that still uses one would abort
+/// the process. That race is too rare to test, but glibc's loader can report the handlers.
+#[tokio::test]
+async fn a_node_exits_without_running_the_exit_handlers_of_its_libraries() -> Result<()> {
+    let operator = Operator::new()?;
+    for command in ["serve", "dev"] {
+        let arguments = [command, "--set", "unknown=1"];
+        let ended = operator.run_with(&arguments, &[("LD_DEBUG", "libs")]).await?;
+
+        ensure!(ended.code.is_some() && ended.stderr.contains("unknown setting"), "{ended:?}");
+        ensure!(ended.stderr.contains("calling init"), "the loader reports nothing: {ended:?}");
+        ensure!(!ended.stderr.contains("calling fini"), "{ended:?}");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_level_changes_at_run_time_and_returns_by_itself() -> Result<()> {
     const RESTORED: &str = "the log filter is restored";

@@ -1,7 +1,5 @@
 //! Exit codes scripts can branch on.
 
-use std::process::ExitCode;
-
 use quipu_client::{TransportErrorKind, stop_signal};
 use quipu_types::{Effect, ErrorCode};
 
@@ -85,9 +83,9 @@ pub(crate) fn check_last_page(page: &ListPage, cursor: Option<&str>) -> anyhow::
 }
 
 /// Prints the error and returns its exit code.
-pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
+pub fn report(global: &Global, error: &anyhow::Error) -> u8 {
     if error.is::<output::ReaderGone>() {
-        return ExitCode::SUCCESS;
+        return 0;
     }
 
     let is_silent =
@@ -108,7 +106,7 @@ pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
         });
     }
 
-    ExitCode::from(code_of(error))
+    code_of(error)
 }
 
 /// Whether a port accepted the connection, but did not respond to the first request in gRPC.

@@ -40,7 +40,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 fn main() -> ExitCode {
     let arguments = Vec::from_iter(std::env::args_os());
     let version_request = match Invocation::with_version(version::TEXT, &arguments) {
-        Ok(invocation) => return run(invocation),
+        Ok(invocation) if matches!(invocation.command, Command::Serve(_) | Command::Dev(_)) => {
+            exit_immediately(run(invocation))
+        }
+        Ok(invocation) => return ExitCode::from(run(invocation)),
         // clap returns the output of `--version` as an error.
         Err(error) if error.kind() == ErrorKind::DisplayVersion => error,
         Err(error) => error.exit(),
@@ -60,8 +63,20 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs one invocation and prints the error if it fails.
-fn run(invocation: Invocation) -> ExitCode {
+/// Ends the process without running the exit handlers of C and C++, or flushing a partial line.
+///
+/// A node that stops after a fatal error, or while it starts, leaves threads that still use
+/// RocksDB. The handlers would destroy RocksDB's global locks under them, which aborts the process.
+fn exit_immediately(code: u8) -> ! {
+    #[expect(unsafe_code, reason = "the standard library always runs the exit handlers")]
+    // SAFETY: the call takes an integer, accesses no memory of this process, and does not return.
+    unsafe {
+        libc::_exit(code.into())
+    }
+}
+
+/// Runs one invocation, prints the error if it fails, and returns the exit code.
+fn run(invocation: Invocation) -> u8 {
     let Invocation { global, command } = invocation;
     if let Err(error) = failpoints::arm() {
         return exit::report(&global, &error);
@@ -129,7 +144,7 @@ fn run(invocation: Invocation) -> ExitCode {
     };
 
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => 0,
         Err(error) => exit::report(&global, &error),
     }
 }

@@ -22,7 +22,7 @@ const TASKS_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(80);
 
 /// Kills the process after [`EXIT_TIMEOUT`]. A timeout around [`stop`] would not suffice, because
-/// destructors and RocksDB's exit handler also wait for the disk.
+/// destructors also wait for the disk.
 #[expect(clippy::disallowed_methods, reason = "the thread must outlive the runtime")]
 pub(crate) fn start_watchdog() {
     let started = std::thread::Builder::new().name("watchdog".to_owned()).spawn(|| {
