@@ -35,7 +35,8 @@ pub struct FaultFigures {
     pub leader: bool,
     /// Whether the fault left the cluster without a healthy majority.
     pub no_majority: bool,
-    /// Whether this was the only fault that was active at about that time.
+    /// Whether this was the only fault that was active at about that time, and the cluster had
+    /// recovered from the earlier ones.
     pub alone: bool,
     /// The longest gap between two acknowledgements in any partition during the fault.
     pub standstill_ms: u64,
@@ -69,11 +70,11 @@ impl Figures {
                 _ => {}
             }
         }
-        for place in 0..faults.len() {
-            let alone = is_alone(&faults, place);
-            let fault = &mut faults[place];
-            fault.alone = alone;
+        for fault in &mut faults {
             (fault.standstill_ms, fault.recovery_ms) = acked.cost(fault);
+        }
+        for place in 0..faults.len() {
+            faults[place].alone = is_alone(&faults, place);
         }
         Ok(Self { acked_by_quorum: acked.records, faults })
     }
@@ -102,7 +103,8 @@ fn is_alone(faults: &[FaultFigures], place: usize) -> bool {
     let of = &faults[place];
     let mut others = faults.iter().enumerate().filter(|(other, _)| *other != place);
     others.all(|(_, other)| {
-        end(other) + APART_MS <= of.began_ms || end(of) + APART_MS <= other.began_ms
+        let recovered = end(other) + other.recovery_ms.unwrap_or_default().max(APART_MS);
+        recovered <= of.began_ms || end(of) + APART_MS <= other.began_ms
     })
 }
 
@@ -216,5 +218,14 @@ mod tests {
         };
         assert!(near(2_499).faults.iter().all(|fault| !fault.alone));
         assert!(near(2_500).faults.iter().all(|fault| fault.alone));
+    }
+
+    #[test]
+    fn a_fault_during_the_recovery_from_another_is_not_alone() {
+        let mut lines = vec![fault(1_000, Stage::Injected), fault(2_000, Stage::Healed)];
+        lines.extend([fault(5_000, Stage::Injected), fault(6_000, Stage::Healed)]);
+        lines.extend(append(0, 500, 10).into_iter().chain(append(2, 9_000, 10)));
+        let alone = Vec::from_iter(read(lines).faults.iter().map(|fault| fault.alone));
+        assert_eq!(alone, [true, false]);
     }
 }
