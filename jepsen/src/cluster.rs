@@ -170,6 +170,7 @@ impl Cluster {
                 files_max: None,
                 process: None,
                 ended: None,
+                had_memory_limit: false,
             })
         });
         let nodes = nodes.collect::<Result<Vec<Node>>>()?;
@@ -237,6 +238,7 @@ impl Cluster {
             files_max: None,
             process: None,
             ended: None,
+            had_memory_limit: false,
         })
     }
 

@@ -249,9 +249,9 @@ impl<'a> Nemesis<'a> {
             say(&summary);
             if active.contains(&node.id()) {
                 // The node is restarted when the fault is healed.
-                self.remarks.notes.push(summary);
+                self.remarks.note_exit(node, summary);
             } else if lately.contains(&node.id()) {
-                self.remarks.notes.push(summary);
+                self.remarks.note_exit(node, summary);
                 node.start()?;
             } else {
                 self.remarks.deaths.push(format!("{summary}\n{}", node.log_tail()));

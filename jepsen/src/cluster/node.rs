@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -53,6 +54,8 @@ pub(crate) struct Node {
     pub(crate) files_max: Option<u64>,
     /// The exit status of the last process, if it exited on its own.
     pub(crate) ended: Option<ExitStatus>,
+    /// Whether the memory of the last process was ever limited.
+    pub(super) had_memory_limit: bool,
 }
 
 /// Where a node listens.
@@ -145,6 +148,7 @@ impl Node {
         process.start_on(data, &self.log)?;
         self.process = Some(process);
         self.ended = None;
+        self.had_memory_limit = false;
         Ok(())
     }
 
@@ -287,6 +291,12 @@ impl Node {
         true
     }
 
+    /// Whether the last process died of a signal that the suite did not send. An abort under a
+    /// memory limit does not count, because that is how a failed allocation ends a Rust program.
+    pub(crate) fn has_crashed(&self) -> bool {
+        !self.had_memory_limit && self.ended.is_some_and(|status| status.signal().is_some())
+    }
+
     /// Describes the last exit: the exit status and the last log line.
     pub(crate) fn end(&self) -> String {
         let status =
@@ -311,8 +321,9 @@ impl Node {
 
     /// Limits the process's address space to its current size plus `spare`, or removes the limit if
     /// `spare` is `None`. Returns whether the change took effect.
-    pub(crate) fn limit_memory(&self, spare: Option<u64>) -> Result<bool> {
+    pub(crate) fn limit_memory(&mut self, spare: Option<u64>) -> Result<bool> {
         let pid = self.running_pid()?;
+        self.had_memory_limit |= spare.is_some();
         let limit = match spare {
             Some(spare) => (spare + memory(pid)?).to_string(),
             None => "unlimited".to_owned(),

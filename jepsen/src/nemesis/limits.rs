@@ -32,8 +32,11 @@ impl Fault for Files {
     fn heal<'a>(&'a mut self, world: &'a mut World<'_>) -> BoxFuture<'a, Result<()>> {
         async move {
             let Some((node, pid, before)) = self.hit else { return Ok(()) };
+            if world.cluster.node(node)?.has_died() {
+                world.note_end(node)?;
+            }
             let process = world.cluster.node(node)?;
-            if process.has_died() || !process.runs() {
+            if !process.runs() {
                 return kill::start_again(&[node], world);
             }
             // A process that was restarted in the meantime already has the original limit.

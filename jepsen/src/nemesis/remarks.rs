@@ -17,6 +17,15 @@ pub(crate) struct Remarks {
 }
 
 impl Remarks {
+    /// Records an exit that a fault has caused. A fault excuses an error, but not a crash.
+    pub(super) fn note_exit(&mut self, process: &Node, summary: String) {
+        if process.has_crashed() {
+            self.deaths.push(format!("{summary}\n{}", process.log_tail()));
+        } else {
+            self.notes.push(summary);
+        }
+    }
+
     /// Checks that a process that was started on an unusable data directory exits on its own with
     /// an error.
     pub(super) async fn must_refuse(&mut self, process: &mut Node, what: &str, wait: Duration) {
@@ -24,7 +33,7 @@ impl Remarks {
         let has_failed = has_ended && process.ended.is_some_and(|status| !status.success());
         let (node, end) = (process.id(), process.end());
         if has_failed {
-            self.notes.push(format!("node {node} refused to run on {what}: {end}"));
+            self.note_exit(process, format!("node {node} refused to run on {what}: {end}"));
         } else {
             let how = if has_ended { "exited successfully on" } else { "keeps running on" };
             self.deaths.push(format!("node {node} {how} {what}: {end}"));

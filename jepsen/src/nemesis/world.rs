@@ -74,8 +74,8 @@ impl World<'_> {
 
     /// Records a node exit that the fault explains.
     pub(super) fn note_end(&mut self, node: u64) -> Result<()> {
-        let end = self.cluster.node(node)?.end();
-        self.remarks.notes.push(format!("node {node} ended: {end}"));
+        let process = self.cluster.node(node)?;
+        self.remarks.note_exit(process, format!("node {node} ended: {}", process.end()));
         Ok(())
     }
 
