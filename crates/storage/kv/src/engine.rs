@@ -28,6 +28,9 @@ const INDEX_CACHE_BYTES: usize = 32 << 20;
 const INDEX_OPEN_FILES_MAX: i32 = 256;
 /// Size of the Bloom filters, in bits per key. It gives about 1 % of false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// Evicts all cached blocks of a file when a compaction deletes it. By default they stay, so even a
+/// small index would fill its cache in time. The crate has no setter for this option.
+const EVICT_DELETED_FILES: &str = "uncache_aggressiveness=10000";
 
 /// A stored key and its value.
 pub(crate) type RawRow = (Box<[u8]>, Bytes);
@@ -69,14 +72,15 @@ impl Engine {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
 
-        let mut options = options();
+        let open_error = |error| KvError::new(Operation::Open, dir, &error);
+        let mut options =
+            options().get_options_from_string(EVICT_DELETED_FILES).map_err(open_error)?;
         options.set_block_based_table_factory(&blocks);
         options.set_write_buffer_size(2 * WRITE_BUFFER_BYTES);
         options.set_max_open_files(INDEX_OPEN_FILES_MAX);
 
         // All databases share RocksDB's threads. A second flush thread and a second compaction
         // thread keep checkpoints from waiting for the index.
-        let open_error = |error| KvError::new(Operation::Open, dir, &error);
         let mut threads = Env::new().map_err(open_error)?;
         threads.set_high_priority_background_threads(2);
         threads.set_background_threads(2);
@@ -217,4 +221,31 @@ fn options() -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_index_does_not_fill_its_cache_with_deleted_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open_index(dir.path()).unwrap();
+        let db = match &engine {
+            Engine::Rocks(db) => db,
+            #[cfg(feature = "sim")]
+            Engine::Simulated(_) => unreachable!("the index was opened in a directory"),
+        };
+        let keys = Vec::from_iter((0..100_u32).map(u32::to_be_bytes));
+
+        let usage = Vec::from_iter((0..20).map(|round| {
+            keys.iter().for_each(|key| db.put(key, [round; 1_000]).unwrap());
+            db.compact_range::<&[u8], &[u8]>(None, None);
+            assert!(keys.iter().all(|key| db.get(key).unwrap().is_some()));
+            db.property_int_value(rocksdb::properties::BLOCK_CACHE_USAGE).unwrap().unwrap()
+        }));
+
+        // A background thread may still have to delete the files of the latest rounds.
+        assert!(usage[0] >= 100_000 && usage[19] < 5 * usage[0], "{usage:?}");
+    }
 }
