@@ -25,6 +25,9 @@ use crate::error::QueueError;
 /// The sizes of the two parts of the cache; see [`Reuse`].
 const LIKELY_BYTES_MAX: usize = 64 << 20;
 const UNLIKELY_BYTES_MAX: usize = 16 << 20;
+/// An older batch is evicted even if there is room. Otherwise a light load would fill the cache with
+/// delivered records, and the node's memory would grow for hours.
+const CACHED_TIME_MAX: Duration = Duration::from_mins(2);
 /// Estimated memory of a cached batch in addition to its own size, for the cache's structures and
 /// the allocator.
 const CACHE_OVERHEAD_BYTES: usize = 256;
@@ -115,7 +118,8 @@ impl Reader {
         // After an error, the read from the disk below reports the cause.
         let tail = handle.read_in_memory(offset, NO_READ_AHEAD).ok().flatten().unwrap_or_default();
         if let Some(batch) = tail.first().and_then(|stored| decode(stored, INLINE_BYTES_MAX)) {
-            return Ok(self.cache.lock().insert(partition, batch, reuse));
+            let now = self.node.clock.monotonic();
+            return Ok(self.cache.lock().insert(partition, batch, reuse, now));
         }
         drop(tail);
 
@@ -135,10 +139,11 @@ impl Reader {
         }
         let batches = read.map_err(|error| self.report_failure(partition, offset, &error))?;
 
+        let now = self.node.clock.monotonic();
         let mut cache = self.cache.lock();
         let mut first = None;
         for batch in batches {
-            let cached = cache.insert(partition, batch, reuse);
+            let cached = cache.insert(partition, batch, reuse, now);
             first.get_or_insert(cached);
         }
         if let Some(first) = first {
@@ -209,10 +214,11 @@ impl Reader {
         let decoding = run_blocking(move || decode_run(&stored, ahead_bytes));
         let batches = decoding.await.map_err(|_| RouteError::Stopping)?;
 
+        let now = self.node.clock.monotonic();
         let mut cache = self.cache.lock();
         if cache.generation == generation {
             for batch in batches {
-                cache.insert(partition, batch, reuse);
+                cache.insert(partition, batch, reuse, now);
             }
         }
         Ok(())
@@ -315,9 +321,16 @@ struct Cache {
 
 #[derive(Default)]
 struct CachePart {
-    /// The key and the size in bytes of each batch, oldest first.
-    order: VecDeque<((PartitionId, Offset), usize)>,
+    /// Oldest first.
+    order: VecDeque<CacheEntry>,
     bytes: usize,
+}
+
+struct CacheEntry {
+    key: (PartitionId, Offset),
+    bytes: usize,
+    /// On the monotonic clock.
+    expires_at: Duration,
 }
 
 impl Cache {
@@ -332,6 +345,7 @@ impl Cache {
         partition: PartitionId,
         batch: IndexedRecords,
         reuse: Reuse,
+        now: Duration,
     ) -> Arc<IndexedRecords> {
         let (part, bytes_max) = match reuse {
             Reuse::Likely => (&mut self.likely, LIKELY_BYTES_MAX),
@@ -343,13 +357,13 @@ impl Cache {
         let replaced = self.batches.insert(key, Arc::clone(&batch));
         if replaced.is_none() {
             part.bytes += bytes;
-            while part.bytes > bytes_max
-                && let Some((oldest, freed_bytes)) = part.order.pop_front()
+            while let Some(oldest) =
+                part.order.pop_front_if(|oldest| part.bytes > bytes_max || oldest.expires_at <= now)
             {
-                self.batches.remove(&oldest);
-                part.bytes -= freed_bytes;
+                self.batches.remove(&oldest.key);
+                part.bytes -= oldest.bytes;
             }
-            part.order.push_back((key, bytes));
+            part.order.push_back(CacheEntry { key, bytes, expires_at: now + CACHED_TIME_MAX });
         }
         batch
     }

@@ -50,14 +50,27 @@ fn the_cache_finds_a_batch_by_any_of_its_offsets_and_evicts_the_oldest_of_its_ki
         |number: u64| decode(&stored(3 * number, Codec::None, 1 << 20), usize::MAX).unwrap();
     // 21 batches of 3 MiB fit, and one that is inserted twice counts once.
     for number in (0..22).chain([21]) {
-        cache.insert(id(0), batch(number), Reuse::Likely);
+        cache.insert(id(0), batch(number), Reuse::Likely, Duration::ZERO);
     }
     for number in 0..6 {
-        cache.insert(id(2), batch(number), Reuse::Unlikely);
+        cache.insert(id(2), batch(number), Reuse::Unlikely, Duration::ZERO);
     }
     let found = |index| {
         (0..70).filter(|at| cache.get(id(index), Offset::new(*at)).is_some()).collect::<Vec<_>>()
     };
     assert_eq!([found(0), found(1)], [Vec::from_iter(3..66), Vec::new()]);
     assert_eq!(found(2), Vec::from_iter(3..18));
+}
+
+#[test]
+fn a_light_load_does_not_fill_the_cache() {
+    let id = PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
+    let mut cache = Cache::default();
+    for minute in 0..10 {
+        let batch = decode(&stored(3 * minute, Codec::None, 100), usize::MAX).unwrap();
+        cache.insert(id, batch, Reuse::Likely, Duration::from_mins(minute));
+    }
+
+    let is_cached = |minute: &u64| cache.get(id, Offset::new(3 * minute)).is_some();
+    assert_eq!(Vec::from_iter((0..10).filter(is_cached)), [8, 9]);
 }
