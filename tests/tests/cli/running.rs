@@ -151,6 +151,22 @@ async fn a_command_that_deletes_events_sooner_needs_confirmation() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_logs_no_error() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(NewTopic::new("fees").partitions(6)).await?;
+    for partition in 0..6 {
+        client.publish(NewRecord::new("fees", "1").partition(partition)).await?;
+    }
+
+    for id in 1..=3 {
+        let log = cluster.node(id).log();
+        ensure!(log.contains("INFO") && !log.contains("ERROR"), "{log}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn descriptions_include_the_replicas_of_other_nodes_and_a_stop_logs_no_error() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);

@@ -28,19 +28,21 @@ impl fmt::Display for LostEntries {
 #[derive(Debug, Default)]
 pub(super) struct Acked {
     leader: Option<RaftVote>,
-    index: u64,
+    /// `None` until the first acknowledgement. The log starts at index 0.
+    index: Option<u64>,
 }
 
 impl Acked {
-    pub(super) const fn index(&self) -> u64 {
-        self.index
+    /// The index, or 0 before the first acknowledgement.
+    pub(super) fn index(&self) -> u64 {
+        self.index.unwrap_or_default()
     }
 
     /// Records that `leader` is sending a request. A change of leader resets the index, because
     /// another leader may have truncated the follower's log.
     pub(super) fn set_leader(&mut self, leader: &RaftVote) {
         if self.leader.as_ref() != Some(leader) {
-            *self = Self { leader: Some(*leader), index: 0 };
+            *self = Self { leader: Some(*leader), index: None };
         }
     }
 
@@ -51,14 +53,14 @@ impl Acked {
     ) -> Option<LostEntries> {
         match response {
             Ok(Some(acked)) => {
-                self.index = self.index.max(acked.index());
+                self.index = self.index.max(Some(acked.index()));
                 None
             }
-            Err(AppendError::Conflict { log_id: missing, .. }) if missing.index() <= self.index => {
-                let acked = std::mem::take(&mut self.index);
+            Err(AppendError::Conflict { log_id: missing, .. }) => {
+                let acked = self.index.take_if(|acked| missing.index() <= *acked)?;
                 Some(LostEntries { acked, missing: missing.index() })
             }
-            Ok(None) | Err(_) => None,
+            Ok(None) | Err(AppendError::HigherVote(_)) => None,
         }
     }
 }
@@ -88,6 +90,7 @@ mod tests {
             None,
             "the follower has acknowledged nothing yet"
         );
+        assert_eq!(acked.record_response(&conflict(0)), None, "a new replica has an empty log");
         assert_eq!(acked.record_response(&Ok(Some(id(10)))), None);
         assert_eq!(
             acked.record_response(&conflict(11)),
