@@ -74,7 +74,12 @@ function follow(path, handler, signal) {
   events.onerror = event => console.warn(`${path}: reconnecting: ${event.message ?? 'the stream has ended'}`)
   events.addEventListener('reset', event => console.warn(`${path}: events were missed: ${event.data}`))
   events.addEventListener('skipped', event => console.warn(`${path}: events are undecodable: ${event.data}`))
-  return ended.finally(() => events.close())
+  // The timer with which `eventsource` waits to reconnect does not keep Node.js from exiting.
+  const keepAlive = setInterval(() => {}, SILENCE_MAX_MS)
+  return ended.finally(() => {
+    clearInterval(keepAlive)
+    events.close()
+  })
 }
 
 /** A response whose body fails if it stays silent. */
