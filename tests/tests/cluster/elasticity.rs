@@ -61,7 +61,15 @@ async fn a_node_that_was_just_removed_does_not_fail_the_next_decommission() -> R
     let admin = quipu_client::Client::builder(&removed).connect().await?.admin();
     admin.change_node(NodeId::new(2), NodeChange::Decommission).await?;
     let seen = admin.describe_cluster().await?;
-    ensure!(seen.removed_nodes.contains(&1) && seen.controller.is_some(), "{seen:?}");
+    ensure!(seen.removed_nodes.contains(&1), "{seen:?}");
+    ensure!(seen.answering_node != 1 && !seen.is_isolated, "{seen:?}");
+    // If node 2 was the controller, it is now handing that role over.
+    until("a controller that stays", MOVE_WAIT, async || {
+        let controller = admin.describe_cluster().await?.controller;
+        ensure!(controller.is_some_and(|node| node > 2), "{controller:?}");
+        Ok(())
+    })
+    .await?;
     cluster.retire(1)?;
     cluster.retire(2)
 }
