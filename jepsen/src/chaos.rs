@@ -346,8 +346,11 @@ fn limits(options: &Options, plan: &Plan) -> Limits {
     let workloads =
         if hits_only_bucket { vec![LOG.to_owned(), TAILS.to_owned()] } else { Vec::new() };
 
+    // A run continues until it has these records, so a low rate would prolong it without faults.
+    let acked_per_second = ACKED_PER_SECOND.min(u64::from(options.rate) * 2 / 3);
+
     Limits {
-        acked_min: full.acked_min.min(options.time.as_secs() * ACKED_PER_SECOND),
+        acked_min: full.acked_min.min(options.time.as_secs() * acked_per_second),
         // Require only two thirds of the planned faults, because a fault may find no target when
         // its time comes.
         faults_min: full.faults_min.min(planned * 2 / 3),

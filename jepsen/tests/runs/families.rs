@@ -111,7 +111,9 @@ fn sagas_end_as_their_effects_show_while_nodes_and_workers_are_killed() -> Resul
 #[ignore = "long: two minutes"]
 fn transactions_are_atomic_despite_late_requests_kills_and_moves() -> Result<()> {
     let faults = ["--begin", "transactions", "--faults", "kill,isolate-leader,move-partition"];
-    let (result, _) = run(2, &[&faults[..], &["--rate", "250", "--seed", &seed(11)]].concat())?;
+    // A transaction is a dozen requests in a row. More appends can saturate two cores, and then
+    // leave too few transactions for a verdict.
+    let (result, _) = run(2, &[&faults[..], &["--rate", "50", "--seed", &seed(11)]].concat())?;
     let notes = &result["report"]["notes"];
     for (name, least) in [("aborted", 30), ("fenced", 3), ("with_late_requests", 30)] {
         assert!(notes[format!("transactions_{name}")].as_u64() >= Some(least), "{name}: {notes}");
