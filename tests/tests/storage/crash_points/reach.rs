@@ -78,7 +78,7 @@ async fn tried(
     for _ in 0..TRIES {
         let target = rig.pick(case.subject, role, topic).await?;
         if case.drive == Drive::Lag {
-            lag(rig, target, role, topic, load, &spec).await?;
+            lag(rig, target, role, load, &spec).await?;
         } else {
             load.goes_on(1).await?;
             rig.cluster.node(target).kill()?;
@@ -232,21 +232,15 @@ fn others(rig: &Rig, id: u64) -> Vec<u64> {
 
 /// Keeps a node down until it needs a snapshot, and arms the failpoint on the snapshot's sender or
 /// receiver.
-async fn lag(
-    rig: &mut Rig,
-    target: u64,
-    role: Role,
-    topic: &str,
-    load: &Workload,
-    spec: &str,
-) -> Result<()> {
+async fn lag(rig: &mut Rig, target: u64, role: Role, load: &Workload, spec: &str) -> Result<()> {
     match role {
         Role::Follower => {
             rig.leave_behind(target, load).await?;
             start_armed(rig, target, spec)
         }
         Role::Leader => {
-            let away = rig.pick(Subject::Records, Role::Follower, topic).await?;
+            // The leader may have changed, so a second lookup could name `target` as a follower.
+            let away = rig.other_than(target)?;
             rig.leave_behind(away, load).await?;
             arm(rig, target, spec).await?;
             rig.cluster.node(away).start()

@@ -90,11 +90,15 @@ impl Rig {
     /// Picks a node that has the given role.
     pub(crate) async fn pick(&self, subject: Subject, role: Role, topic: &str) -> Result<u64> {
         let leader = self.leader(subject, topic).await?;
-        let mut ids = self.cluster.nodes().iter().map(NodeProcess::id);
         match role {
             Role::Leader => Ok(leader),
-            Role::Follower => ids.find(|id| *id != leader).context("the cluster has only one node"),
+            Role::Follower => self.other_than(leader),
         }
+    }
+
+    pub(crate) fn other_than(&self, node: u64) -> Result<u64> {
+        let mut ids = self.cluster.nodes().iter().map(NodeProcess::id);
+        ids.find(|id| *id != node).context("the cluster has only one node")
     }
 
     /// Returns the leader of the shard under test.
