@@ -35,11 +35,24 @@ def crate(name: str, version: str) -> Path:
     return next(Path(it["manifest_path"]).parent for it in metadata["packages"] if it["name"] == name)
 
 
+def close_every_consumer(tests: Path) -> None:
+    """Test 0113 ends by destroying every second member of a group without closing it.
+
+    librdkafka then waits forever if the member has just been given the partitions of another one,
+    whatever the server: it discards the event, but still waits for the rebalance callback.
+    """
+    test = tests / "0113-cooperative_rebalance.cpp"
+    source, count = re.subn(rb"if \(i & 1\)\s+(?=consumers\[i\]->close)", b"", test.read_bytes())
+    assert count == 1, f"{test.name} has changed: check whether it still needs this"
+    test.write_bytes(source)
+
+
 def librdkafka() -> Path:
     """A directory with librdkafka's `source`, and its `build` with the library and the tests."""
 
     def build(directory: Path) -> None:
         shutil.copytree(crate("rdkafka-sys", RDKAFKA_SYS) / "librdkafka", directory / "source")
+        close_every_consumer(directory / "source/tests")
         zstd, library = crate("zstd-sys", ZSTD_SYS) / "zstd/lib", directory / "libzstd.so"
         sources = [it for part in ("common", "compress", "decompress") for it in (zstd / part).glob("*.c")]
         require("cc", "-shared", "-fPIC", "-DZSTD_DISABLE_ASM", "-DZSTD_NO_INLINE", "-o", library, *sources)
@@ -52,7 +65,7 @@ def librdkafka() -> Path:
         require("cmake", "-S", "source", "-B", "build", *options, cwd=directory)
         require("cmake", "--build", "build", "--parallel", JOBS, "--target", "test-runner", cwd=directory)
 
-    return cached(f"librdkafka-{RDKAFKA_SYS.split('+')[1]}", [], build)
+    return cached(f"librdkafka-{RDKAFKA_SYS.split('+')[1]}", [Path(__file__)], build)
 
 
 def rskafka() -> Path:
