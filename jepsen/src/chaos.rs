@@ -31,6 +31,9 @@ const AFTERMATH: Duration = Duration::from_secs(4);
 const WRITE_WAIT: Duration = Duration::from_secs(60);
 /// Minimum required number of acknowledged records per second. Two busy cores achieve this rate.
 const ACKED_PER_SECOND: u64 = 166;
+/// A run with a low rate requires only this share of its appends to be acknowledged. A run
+/// continues until it has the required records, so a higher share would prolong it without faults.
+const ACKED_PERCENT_OF_RATE: u64 = 67;
 /// A soak run requires one committed transaction in this many seconds, and other runs one in every
 /// second. A transaction needs several shards, and with all faults one of them is often down.
 const SOAK_SECONDS_PER_TRANSACTION: u64 = 10;
@@ -346,8 +349,8 @@ fn limits(options: &Options, plan: &Plan) -> Limits {
     let workloads =
         if hits_only_bucket { vec![LOG.to_owned(), TAILS.to_owned()] } else { Vec::new() };
 
-    // A run continues until it has these records, so a low rate would prolong it without faults.
-    let acked_per_second = ACKED_PER_SECOND.min(u64::from(options.rate) * 2 / 3);
+    let acked_share = u64::from(options.rate) * ACKED_PERCENT_OF_RATE / 100;
+    let acked_per_second = ACKED_PER_SECOND.min(acked_share);
 
     Limits {
         acked_min: full.acked_min.min(options.time.as_secs() * acked_per_second),
@@ -582,5 +585,15 @@ mod tests {
         assert!((1..10).contains(&short.faults_min), "{short:?}");
         assert_eq!(long, Limits::default());
         assert_eq!(of("kill-one", 1200).leader_faults_min, 0, "no planned fault targets a leader");
+    }
+
+    #[test]
+    fn only_a_low_rate_lowers_the_required_records() {
+        let required_at = |rate: u32| {
+            let options = Options { rate, ..options("kill", 100) };
+            limits(&options, &Plan::draw(1, options.time, &options.kinds)).acked_min
+        };
+        assert_eq!(required_at(50), 3_300);
+        assert_eq!(required_at(250), 100 * ACKED_PER_SECOND);
     }
 }
