@@ -184,7 +184,7 @@ async fn come_and_go(client: &Client, topic: &str, size: Size) -> Result<()> {
 async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Workload) -> Result<u64> {
     for _ in 0..TRIES {
         let leader = dies_alone(rig, topic, load).await?;
-        for id in others(rig, leader) {
+        for id in rig.others(leader) {
             // Killing the node discards the messages that it has not read yet.
             rig.cluster.node(id).kill()?;
             rig.cluster.node(id).start()?;
@@ -206,7 +206,7 @@ async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Workload) -> Resu
 async fn dies_alone(rig: &mut Rig, topic: &str, load: &Workload) -> Result<u64> {
     for _ in 0..TRIES {
         let leader = rig.leader(Subject::Records, topic).await?;
-        for id in others(rig, leader) {
+        for id in rig.others(leader) {
             rig.cluster.node(id).pause()?;
         }
         arm(rig, leader, "journal.flush.after=1*off->crash").await?;
@@ -216,18 +216,12 @@ async fn dies_alone(rig: &mut Rig, topic: &str, load: &Workload) -> Result<u64> 
         }
         // The leader did not crash, because all unacknowledged entries were already flushed before
         // the failpoint was armed.
-        for id in others(rig, leader) {
+        for id in rig.others(leader) {
             rig.cluster.node(id).resume()?;
         }
         load.goes_on(1).await?;
     }
     bail!("none of {TRIES} leaders flushed an entry while the other nodes were paused")
-}
-
-/// All nodes but one.
-fn others(rig: &Rig, id: u64) -> Vec<u64> {
-    let ids = rig.cluster.nodes().iter().map(NodeProcess::id);
-    ids.filter(|other| *other != id).collect()
 }
 
 /// Keeps a node down until it needs a snapshot, and arms the failpoint on the snapshot's sender or
@@ -240,7 +234,7 @@ async fn lag(rig: &mut Rig, target: u64, role: Role, load: &Workload, spec: &str
         }
         Role::Leader => {
             // The leader may have changed, so a second lookup could name `target` as a follower.
-            let away = rig.other_than(target)?;
+            let away = rig.others(target)[0];
             rig.leave_behind(away, load).await?;
             arm(rig, target, spec).await?;
             rig.cluster.node(away).start()

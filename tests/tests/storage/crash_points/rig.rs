@@ -92,13 +92,14 @@ impl Rig {
         let leader = self.leader(subject, topic).await?;
         match role {
             Role::Leader => Ok(leader),
-            Role::Follower => self.other_than(leader),
+            Role::Follower => Ok(self.others(leader)[0]),
         }
     }
 
-    pub(crate) fn other_than(&self, node: u64) -> Result<u64> {
-        let mut ids = self.cluster.nodes().iter().map(NodeProcess::id);
-        ids.find(|id| *id != node).context("the cluster has only one node")
+    /// All nodes but one.
+    pub(crate) fn others(&self, node: u64) -> Vec<u64> {
+        let ids = self.cluster.nodes().iter().map(NodeProcess::id);
+        ids.filter(|id| *id != node).collect()
     }
 
     /// Returns the leader of the shard under test.
