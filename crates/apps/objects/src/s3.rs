@@ -17,6 +17,10 @@ const REQUEST_TIMEOUT: &str = "5m";
 /// Timeout of the request that checks a location when it is opened. It is short, because the
 /// request is small and a user waits for it.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an unused connection is kept. The default, 90 s, would hold the many connections that a
+/// slow bucket causes for minutes. Servers may also close a connection much earlier, and a request
+/// that is sent at that moment fails.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> {
     let invalid = |why: String| Error::invalid(location, &why);
@@ -78,6 +82,10 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
     if std::env::var_os("AWS_TIMEOUT").is_none() {
         builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
     }
+    if std::env::var_os("AWS_POOL_IDLE_TIMEOUT").is_none() {
+        let timeout = format!("{}s", IDLE_TIMEOUT.as_secs());
+        builder = builder.with_config(Key::Client(ClientConfigKey::PoolIdleTimeout), timeout);
+    }
 
     // A value from a file or a Kubernetes Secret often ends in a line break.
     for key in [Key::AccessKeyId, Key::SecretAccessKey, Key::Token, Key::Region, Key::Endpoint] {
@@ -98,5 +106,47 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
         Ok(builder.with_allow_http(true))
     } else {
         Err(format!("AWS_ENDPOINT_URL is {url:?}, but must start with https:// or http://"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::ObjectStoreExt;
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Responds to one request without a body, and keeps the connection open.
+    async fn respond_once(listener: &TcpListener) -> BufReader<TcpStream> {
+        let mut connection = BufReader::new(listener.accept().await.unwrap().0);
+        let mut request = String::new();
+        while !request.ends_with("\r\n\r\n") {
+            assert!(connection.read_line(&mut request).await.unwrap() > 0, "{request}");
+        }
+        connection.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        connection
+    }
+
+    #[tokio::test]
+    async fn an_unused_connection_is_closed() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let store = from_environment()
+            .unwrap()
+            .with_endpoint(format!("http://{}", listener.local_addr().unwrap()))
+            .with_allow_http(true)
+            .with_skip_signature(true)
+            .with_bucket_name("bucket")
+            .build()
+            .unwrap();
+
+        let path = Path::from("object");
+        let (head, mut connection) = tokio::join!(store.head(&path), respond_once(&listener));
+        assert!(matches!(head, Err(object_store::Error::NotFound { .. })), "{head:?}");
+
+        // This is far above our timeout, and below the default of the HTTP client.
+        let end = tokio::time::timeout(Duration::from_mins(1), connection.read_u8()).await;
+        let end = end.expect("the client has kept the connection");
+        assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }
 }
