@@ -9,7 +9,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 
 from machine import QUIPU, WAIT, running_nodes
 from release import Release, until
@@ -143,8 +143,14 @@ class Load:
         with Consumer({**self.kafka_settings(), "group.id": self.kafka.topic, "auto.offset.reset": "earliest"}) as consumer:
             consumer.subscribe([self.kafka.topic])
             while not self.is_over.is_set():
-                if (event := consumer.poll(INTERVAL)) is not None:
-                    ensure(not event.error(), f"the Kafka consumer failed: {event.error()}")
+                event = consumer.poll(INTERVAL)
+                if event is None:
+                    continue
+                if error := event.error():
+                    # Without pods, the cluster has no address. librdkafka may report that, and keeps trying.
+                    is_expected = not self.running and error.code() == KafkaError._RESOLVE
+                    ensure(is_expected, f"the Kafka consumer failed: {error}")
+                else:
                     self.kafka.read.add(json.loads(event.value())["n"])
 
     def wait_for(self, count: int) -> None:
