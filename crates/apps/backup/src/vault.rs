@@ -41,7 +41,7 @@ impl Vault {
     /// Writes a new file. It is encrypted without a copy if `content` has no clone.
     ///
     /// # Errors
-    /// `Exists` if a file with another content has the name.
+    /// `Exists` if another file has the name.
     pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<()> {
         let stored_name = self.stored_name(name);
         let file = match &self.key {
@@ -56,16 +56,12 @@ impl Vault {
             return Ok(());
         }
 
-        // The existing file may be ours: from a request whose response was lost, or from an upload
-        // that was cancelled too late.
-        let existing = self.objects.get(&stored_name, file.len() as u64).await;
-        let is_same = match existing.map_err(Error::from) {
-            // Each encryption has its own salt, so only the contents can be compared.
-            Ok(existing) => self.decrypt(name, existing).await == self.decrypt(name, file).await,
-            Err(error) if error.is_too_large() || error.is_not_found() => false,
-            Err(error) => return Err(error),
-        };
-        if is_same { Ok(()) } else { Err(Error::Exists { url: self.url(name) }) }
+        // If a response was lost, the repeated request has found the file of the first one.
+        match self.objects.get(&stored_name, file.len() as u64).await.map_err(Error::from) {
+            Ok(existing) if existing == file => Ok(()),
+            Err(error) if !error.is_too_large() && !error.is_not_found() => Err(error),
+            Ok(_) | Err(_) => Err(Error::Exists { url: self.url(name) }),
+        }
     }
 
     /// Reads a file, unless its content is larger than `bytes_max`.
@@ -73,20 +69,14 @@ impl Vault {
     /// # Errors
     /// `NotAuthentic` unless a holder of the key has written exactly this file under this name.
     pub(crate) async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes> {
-        if self.key.is_none() {
-            return Ok(self.objects.get(name, bytes_max).await?);
-        }
-        let file_bytes_max = encrypted_bytes(usize::try_from(bytes_max).unwrap_or(usize::MAX));
-        let file = self.objects.get(&self.stored_name(name), file_bytes_max as u64).await?;
-        self.decrypt(name, file).await.ok_or_else(|| Error::NotAuthentic { url: self.url(name) })
-    }
-
-    /// The content of a stored file, or `None` if the file is not authentic.
-    async fn decrypt(&self, name: &str, file: Bytes) -> Option<Bytes> {
-        let Some(key) = &self.key else { return Some(file) };
-        let secret = key.for_encryption();
+        let Some(key) = &self.key else { return Ok(self.objects.get(name, bytes_max).await?) };
         let stored_name = self.stored_name(name);
-        compute(move || cipher::decrypt(&secret, &stored_name, file.into())).await.map(Bytes::from)
+        let file_bytes_max = encrypted_bytes(usize::try_from(bytes_max).unwrap_or(usize::MAX));
+        let file = self.objects.get(&stored_name, file_bytes_max as u64).await?;
+
+        let secret = key.for_encryption();
+        let content = compute(move || cipher::decrypt(&secret, &stored_name, file.into())).await;
+        content.map(Bytes::from).ok_or_else(|| Error::NotAuthentic { url: self.url(name) })
     }
 
     /// HMAC-SHA-256, so that a name cannot confirm a guessed content; SHA-256 if there is no key.

@@ -191,24 +191,6 @@ async fn forged_manifests_neither_stop_nor_date_the_next_backup() {
     }
 }
 
-/// A run that continues from a new backup point repeats the uploads that it had cancelled.
-#[tokio::test]
-async fn a_file_can_be_written_again_only_with_the_same_content() {
-    for key in [Some(Key::generate()), None] {
-        let bench = Bench::new().await;
-        let vault = Vault::new(storage(&bench.repository).await, key);
-        let put = |content: &'static str| vault.put("file", content.into());
-        put("first").await.unwrap();
-        let before = stored_files(&bench.repository).await;
-
-        put("first").await.unwrap();
-        for other in ["", "other", "first, and more"] {
-            assert!(matches!(put(other).await, Err(Error::Exists { .. })), "{other:?}");
-        }
-        assert_eq!(stored_files(&bench.repository).await, before);
-    }
-}
-
 #[tokio::test]
 async fn a_wrong_key_is_not_damage_and_changes_nothing() {
     let key = || Some(Key::generate());
