@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use super::source::View;
 use crate::error::{Error, Observer, Result};
 use crate::manifest::{Manifest, Object, Partition};
+use crate::reader::read_object;
 use crate::repository::{Folder, Repository};
 use crate::vault::encrypted_bytes;
 
@@ -137,7 +138,12 @@ impl Copier<'_> {
         let sha256 = self.repository.objects.hash(&content).await;
         let object = Object { run: self.run.clone(), sha256, ..object };
         let path = self.repository.path(Folder::Data, &object.name(id));
-        self.repository.objects.put(&path, content).await?;
+        match self.repository.objects.put(&path, content).await {
+            // After a lost backup point, the run repeats some uploads. Each encryption has its own
+            // salt, so the earlier file differs, and only its content can be checked.
+            Err(Error::Exists { .. }) => drop(read_object(self.repository, id, &object).await?),
+            result => result?,
+        }
         self.update_progress(|uploaded| {
             uploaded.objects += 1;
             uploaded.bytes += object.bytes;

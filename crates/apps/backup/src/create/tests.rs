@@ -114,6 +114,7 @@ async fn run_seed(seed: u64) {
                         assert!(matches!(run.await, Ok(_) | Err(Error::Interrupted)));
                     }
                     _ => {
+                        connection.is_point_lost.set(rng.below(2) == 0);
                         connection.reads.add_permits(10_000);
                         run.await.unwrap();
                     }
@@ -171,6 +172,25 @@ async fn an_interrupted_run_is_continued_even_after_a_prune() {
     let created = bench.create().await;
     assert!(created.uploaded_bytes < created.summary.bytes * 2 / 3, "{created:?}");
     bench.check().await;
+}
+
+/// The next point repeats the uploads of a compacted partition, and those of many small objects.
+#[tokio::test]
+async fn a_run_that_loses_its_backup_point_continues_from_the_next() {
+    for topic in [PLAIN, COMPACTED] {
+        let bench = Bench::new().await;
+        bench.append(topic, 0..120);
+        let connection = Connection::new(&bench.cluster, 50);
+        let restart = async {
+            connection.blocked.notified().await;
+            connection.is_point_lost.set(true);
+            connection.reads.add_permits(100);
+        };
+        let (outcome, ()) = tokio::join!(bench.run(Rc::clone(&connection)), restart);
+        let created = outcome.unwrap();
+        assert!(created.uploaded_bytes > created.summary.bytes, "nothing was repeated");
+        bench.check().await;
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! A cluster with one plain and one compacted partition, and one record in each batch.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quipu_runtime::Rng;
 use quipu_types::erasure::{ErasedTopic, Erasure, Finding, KeyHashes, Place};
 use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
-use quipu_types::{NodeId, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId};
+use quipu_types::{ErrorCode, NodeId, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::create::source::{Point, Source, View};
@@ -144,12 +144,15 @@ pub(super) struct Connection {
     pub(super) reads: Semaphore,
     /// Notified when a read finds no permit.
     pub(super) blocked: Notify,
+    /// If this is set, reads fail until the next backup point.
+    pub(super) is_point_lost: Cell<bool>,
 }
 
 impl Connection {
     pub(super) fn new(cluster: &Rc<RefCell<Cluster>>, reads: u64) -> Rc<Self> {
         let reads = Semaphore::new(reads.try_into().unwrap());
-        Rc::new(Self { cluster: Rc::clone(cluster), reads, blocked: Notify::new() })
+        let cluster = Rc::clone(cluster);
+        Rc::new(Self { cluster, reads, blocked: Notify::new(), is_point_lost: Cell::new(false) })
     }
 }
 
@@ -157,6 +160,7 @@ impl Source for Rc<Connection> {
     type View = (Self, [Log; 2]);
 
     async fn begin(&self, _: &[String], _: &dyn Observer) -> Result<(Point, Self::View)> {
+        self.is_point_lost.set(false);
         let cluster = &mut *self.cluster.borrow_mut();
         cluster.now += 1;
         let taken_at = TimestampMs::new(cluster.now);
@@ -189,6 +193,10 @@ impl View for (Rc<Connection>, [Log; 2]) {
         if connection.reads.forget_permits(1) == 0 {
             connection.blocked.notify_one();
             connection.reads.acquire().await.map_err(|_| Error::Interrupted)?.forget();
+        }
+        if connection.is_point_lost.get() {
+            let text = "a node has restarted".to_owned();
+            return Err(quipu_client::Error::local(ErrorCode::BackupPointLost, text).into());
         }
         let log = &logs[usize::from(id == id_of(COMPACTED))];
         let from = usize::try_from(from.get()).unwrap();
