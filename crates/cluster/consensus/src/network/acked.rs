@@ -46,11 +46,17 @@ impl Acked {
         }
     }
 
-    /// Records a response. Returns the lost entries if it contradicts an earlier acknowledgement.
+    /// Records a response to `leader`. Returns the lost entries if it contradicts an earlier
+    /// acknowledgement.
     pub(super) fn record_response(
         &mut self,
+        leader: Option<&RaftVote>,
         response: &AppendResult<TypeConfig>,
     ) -> Option<LostEntries> {
+        // A late response to an earlier term says nothing about the follower's current log.
+        if self.leader.as_ref() != leader {
+            return None;
+        }
         match response {
             Ok(Some(acked)) => {
                 self.index = self.index.max(Some(acked.index()));
@@ -80,32 +86,35 @@ mod tests {
         RaftVote::new_committed(term, 1)
     }
 
+    fn conflict(index: u64) -> AppendResult<TypeConfig> {
+        Err(AppendError::Conflict { log_id: id(index), hint: None })
+    }
+
     #[test]
     fn a_follower_that_lost_acknowledged_entries_is_distinguished_from_a_lagging_one() {
         let mut acked = Acked::default();
         acked.set_leader(&leader(1));
-        let conflict = |index| Err(AppendError::Conflict { log_id: id(index), hint: None });
-        assert_eq!(
-            acked.record_response(&conflict(12)),
-            None,
-            "the follower has acknowledged nothing yet"
-        );
-        assert_eq!(acked.record_response(&conflict(0)), None, "a new replica has an empty log");
-        assert_eq!(acked.record_response(&Ok(Some(id(10)))), None);
-        assert_eq!(
-            acked.record_response(&conflict(11)),
-            None,
-            "the missing entry was never acknowledged"
-        );
-        let lost = LostEntries { acked: 10, missing: 10 };
-        assert_eq!(acked.record_response(&conflict(10)), Some(lost));
-        assert_eq!(acked.record_response(&conflict(5)), None, "a loss is reported only once");
-        assert_eq!(acked.record_response(&Ok(Some(id(10)))), None);
-        acked.set_leader(&leader(2));
-        assert_eq!(
-            acked.record_response(&conflict(10)),
-            None,
-            "another leader may have truncated the log"
-        );
+        let mut record = |response| acked.record_response(Some(&leader(1)), &response);
+        assert_eq!(record(conflict(12)), None, "the follower has acknowledged nothing yet");
+        assert_eq!(record(conflict(0)), None, "a new replica has an empty log");
+        assert_eq!(record(Ok(Some(id(10)))), None);
+        assert_eq!(record(conflict(11)), None, "the missing entry was never acknowledged");
+        assert_eq!(record(conflict(10)), Some(LostEntries { acked: 10, missing: 10 }));
+        assert_eq!(record(conflict(5)), None, "a loss is reported only once");
+    }
+
+    #[test]
+    fn the_responses_to_an_earlier_term_do_not_count() {
+        let mut acked = Acked::default();
+        acked.set_leader(&leader(1));
+        assert_eq!(acked.record_response(Some(&leader(1)), &Ok(Some(id(10)))), None);
+
+        acked.set_leader(&leader(3));
+        let mut record = |term, response| acked.record_response(Some(&leader(term)), &response);
+        assert_eq!(record(3, conflict(10)), None, "another leader may have truncated the log");
+        assert_eq!(record(1, Ok(Some(id(10)))), None);
+        assert_eq!(record(3, conflict(10)), None, "the acknowledgement was late");
+        assert_eq!(record(3, Ok(Some(id(10)))), None);
+        assert_eq!(record(1, conflict(10)), None, "the conflict is late");
     }
 }

@@ -31,7 +31,7 @@ use crate::bounds::Terms;
 use crate::data_queue::WrittenAt;
 use crate::link::{Disconnected, Link};
 use crate::peers::Peers;
-use crate::type_config::TypeConfig;
+use crate::type_config::{RaftVote, TypeConfig};
 use crate::wire;
 
 /// How long a request that carries only a new commit index may be delayed. If an append with
@@ -52,6 +52,8 @@ pub(super) struct Session<S> {
     terms: Terms,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,
+    /// The vote in the requests of this session. `None` before the first one.
+    leader: Option<RaftVote>,
     priority: Priority,
     session: u64,
     requests_sent: u64,
@@ -106,6 +108,7 @@ impl<S> Session<S> {
             terms: client.terms.clone(),
             target: client.target,
             acked: Arc::clone(&client.acked),
+            leader: None,
             priority: client.priority,
             session,
             requests_sent: 0,
@@ -140,6 +143,7 @@ impl<S> Session<S> {
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Disconnected> {
         self.requests_sent += 1;
+        self.leader = Some(request.vote);
         self.acked.lock().set_leader(&request.vote);
         let (append, bytes) =
             wire::to_append(request, self.target, self.session, self.requests_sent);
@@ -272,7 +276,7 @@ impl<S> Session<S> {
             return Err(self.fail(why));
         }
 
-        if let Some(lost) = self.acked.lock().record_response(&result) {
+        if let Some(lost) = self.acked.lock().record_response(self.leader.as_ref(), &result) {
             tracing::error!(shard = self.target.shard, replica = self.target.replica, %lost);
         }
 
