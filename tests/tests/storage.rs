@@ -7,6 +7,7 @@ pub(crate) mod damage;
 mod disk_guard;
 mod durability;
 mod full_disk;
+mod gauges;
 mod golden;
 pub(crate) mod journal_files;
 mod power_loss;

@@ -184,7 +184,6 @@ impl<R: Replication> Bundler<R> {
         turn: Turn,
     ) -> Option<BoxFuture<'static, (Proposed, Applied)>> {
         let queued = self.queue.take(BUNDLE_COMMANDS_MAX, BUNDLE_BYTES_MAX);
-        self.update_queue_bytes();
 
         let live = self.replication.live();
         let mut waiters = Vec::with_capacity(queued.len());
@@ -327,7 +326,6 @@ impl<R: Replication> Bundler<R> {
             };
             refuse(waiting.waiter, &refusal, ControlError::NotLeader { leader });
         }
-        self.update_queue_bytes();
     }
 
     /// Responds to the callers of a bundle that was applied or has failed.
@@ -381,10 +379,6 @@ impl<R: Replication> Bundler<R> {
             }
         }
         held
-    }
-
-    fn update_queue_bytes(&self) {
-        self.metrics.queue_bytes.set(self.queue.bytes() as f64);
     }
 }
 

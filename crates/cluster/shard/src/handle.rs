@@ -152,9 +152,7 @@ impl Shard {
         let partition = command.partition();
         let bytes = command.encoded_bytes();
         let waiting = Waiting { command, waiter: Waiter { responder, _permit: permit } };
-        self.inner.queue.push(partition, bytes, waiting, QUEUE_BYTES_HARD_MAX)?;
-        self.inner.metrics.queue_bytes.set(self.inner.queue.bytes() as f64);
-        Ok(())
+        self.inner.queue.push(partition, bytes, waiting, QUEUE_BYTES_HARD_MAX)
     }
 
     /// Waits for `bytes` of capacity in the queue. This is where back-pressure reaches the socket.
@@ -430,12 +428,16 @@ impl Shard {
     /// group afterwards.
     pub fn stop(&self) {
         self.inner.tasks.cancel();
-        self.inner.metrics.checkpoint_debt.set(0.0);
+        self.inner.metrics.set_backlog(0, 0);
     }
 
     /// Updates the gauges that are computed on demand. Call it before a scrape.
     pub fn refresh_metrics(&self) {
-        self.inner.metrics.checkpoint_debt.set(self.debt_bytes() as f64);
+        self.inner.metrics.set_backlog(self.inner.queue.bytes(), self.debt_bytes());
+        // No scrape follows for a stopped shard, so the zeros of a concurrent `stop` must stay.
+        if self.inner.tasks.token().is_cancelled() {
+            self.inner.metrics.set_backlog(0, 0);
+        }
     }
 
     /// The progress of the snapshot that this replica is receiving, if any.

@@ -132,14 +132,14 @@ impl AppendPhases {
 /// One shard's instruments, looked up once.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardMetrics {
-    pub(crate) queue_bytes: Gauge,
+    queue_bytes: Gauge,
     pub(crate) bundle_commands: Histogram,
     pub(crate) bundle_bytes: Histogram,
     pub(crate) bundles: Counter,
     pub(crate) refused: Counter,
     pub(crate) checkpoint_seconds: Histogram,
     pub(crate) checkpoint_partitions: Histogram,
-    pub(crate) checkpoint_debt: Gauge,
+    checkpoint_debt: Gauge,
     pub(crate) snapshots_installed: Counter,
     pub(crate) progress_tracker: SnapshotProgressTracker,
     pub(crate) partitions: Gauge,
@@ -167,5 +167,11 @@ impl ShardMetrics {
             partitions: gauge!(PARTITIONS, "shard" => shard),
             phases: AppendPhases::new(),
         }
+    }
+
+    /// Sets the bytes that wait for a bundle, and those that wait for a checkpoint.
+    pub(crate) fn set_backlog(&self, queue_bytes: usize, debt_bytes: u64) {
+        self.queue_bytes.set(queue_bytes as f64);
+        self.checkpoint_debt.set(debt_bytes as f64);
     }
 }

@@ -22,19 +22,7 @@ pub struct RequestMemory {
 }
 
 /// A request's memory reservation, released on drop.
-#[derive(Debug)]
-pub(crate) struct RequestPermit {
-    /// `None` only while the permit is being dropped.
-    permit: Option<OwnedSemaphorePermit>,
-    memory: RequestMemory,
-}
-
-impl Drop for RequestPermit {
-    fn drop(&mut self) {
-        drop(self.permit.take());
-        self.memory.update_metrics();
-    }
-}
+pub(crate) type RequestPermit = OwnedSemaphorePermit;
 
 impl Default for RequestMemory {
     fn default() -> Self {
@@ -65,14 +53,7 @@ impl RequestMemory {
         let units = bytes.div_ceil(UNIT_BYTES).clamp(1, self.units);
         let permits = u32::try_from(units).unwrap_or(u32::MAX);
         let acquisition = Arc::clone(&self.semaphore).acquire_many_owned(permits);
-        let permit = self.wait_for(bytes, acquisition).await;
-        self.update_metrics();
-        // The permit keeps no handle to the connection, because a request may outlive its
-        // connection.
-        RequestPermit {
-            permit: Some(permit.expect("the semaphore is never closed")),
-            memory: self.for_connection(None),
-        }
+        self.wait_for(bytes, acquisition).await.expect("the semaphore is never closed")
     }
 
     /// The size of the budget.
@@ -88,7 +69,8 @@ impl RequestMemory {
         admission.await
     }
 
-    fn update_metrics(&self) {
+    /// Updates the gauges of the used memory. Call it before a scrape.
+    pub fn refresh_metrics(&self) {
         let used_units = self.units - self.semaphore.available_permits();
         metrics::set_memory(used_units * UNIT_BYTES, self.bytes());
     }

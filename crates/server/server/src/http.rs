@@ -17,6 +17,7 @@ use axum::{Json, Router};
 use metrics_exporter_prometheus::PrometheusHandle;
 use quipu_broker::Broker;
 use quipu_connections::{Connection, ConnectionHandle, Hosts, Limits, Port, ResponseBody};
+use quipu_listener::RequestMemory;
 use quipu_runtime::{Clock, OnExit, TaskGroup};
 use quipu_types::health::{Problem, sentences};
 use tokio::net::TcpListener;
@@ -35,6 +36,8 @@ pub(crate) struct Routes {
     pub(crate) pages: Pages,
     /// The progress of startup.
     pub(crate) progress: StartProgress,
+    /// The memory for requests, whose gauges are updated for each page.
+    pub(crate) memory: RequestMemory,
     /// The accepted values of the header `Host`.
     pub(crate) hosts: Hosts,
 }
@@ -145,9 +148,10 @@ async fn arm_failpoints(text: String) -> Result<(), (StatusCode, String)> {
 
 async fn metrics_text(State(routes): State<Routes>) -> impl IntoResponse {
     let runtime = Handle::current();
-    let Routes { metrics, pages, progress, .. } = routes;
+    let Routes { metrics, pages, progress, memory, .. } = routes;
     let page = pages.next(move || {
         let process = telemetry::process::refresh();
+        memory.refresh_metrics();
         let broker = progress.broker();
         if let Some(broker) = &broker {
             runtime.block_on(broker.refresh_metrics());

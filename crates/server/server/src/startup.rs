@@ -141,8 +141,14 @@ pub(crate) async fn start(
     let security = Security::load(config, clock)?;
     security.watch(config, clock, tasks);
 
-    let hosts = config.listeners.http_hosts.clone();
-    let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
+    let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
+    let routes = Routes {
+        metrics,
+        pages: Pages::default(),
+        progress: progress.clone(),
+        memory: memory.clone(),
+        hosts: config.listeners.http_hosts.clone(),
+    };
     let shares = Shares::new(descriptors::raise_limit(), config.limits.connections);
     http::serve(config.listeners.metrics, shares.metrics, routes, clock, probes).await?;
 
@@ -224,7 +230,6 @@ pub(crate) async fn start(
 
     let listeners = tasks.child("listeners");
     crate::log_filter::serve(&broker, config.log.filter.clone(), &listeners);
-    let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
     let checked_ports = port_states.clone();
     broker.add_health_check(move || checked_ports.iter().filter_map(PortState::problem).collect());
     crate::advertised::check(config, &broker, &listeners);

@@ -1,6 +1,6 @@
 //! All metrics of this crate. They have no labels, because there are too many logs.
 
-use metrics::{counter, gauge};
+use metrics::{Gauge, counter, gauge};
 
 const CORRUPTIONS: &str = "quipu_segment_corruptions_total";
 const SEALED: &str = "quipu_segment_sealed_total";
@@ -83,9 +83,11 @@ pub(crate) fn count_index_rebuilt() {
     counter!(INDEXES_REBUILT).increment(1);
 }
 
-/// Counts a write, and records how many bytes are still buffered across all logs.
-pub(crate) fn count_written(bytes: u64, buffered_bytes: usize) {
+pub(crate) fn count_written(bytes: u64) {
     counter!(WRITTEN_BYTES).increment(bytes);
-    let buffered_bytes = u32::try_from(buffered_bytes).unwrap_or(u32::MAX);
-    gauge!(TAIL_BYTES).set(f64::from(buffered_bytes));
+}
+
+/// The unwritten bytes of all logs. Many threads change it, so none may set it to a value.
+pub(crate) fn tail_gauge() -> Gauge {
+    gauge!(TAIL_BYTES)
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use metrics::Gauge;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, PageBuffer, Writeback};
 
@@ -50,6 +51,7 @@ struct Shared {
     writers: AtomicUsize,
     writers_max: usize,
     tail_bytes: AtomicUsize,
+    tail_gauge: Gauge,
     cached_bytes: AtomicUsize,
     /// The number of background writes in flight.
     background_writes: AtomicUsize,
@@ -89,6 +91,7 @@ impl OpenFiles {
                 writers: AtomicUsize::new(0),
                 writers_max,
                 tail_bytes: AtomicUsize::new(0),
+                tail_gauge: crate::metrics::tail_gauge(),
                 cached_bytes: AtomicUsize::new(0),
                 background_writes: AtomicUsize::new(0),
                 buffers: Mutex::default(),
@@ -120,10 +123,12 @@ impl OpenFiles {
 
     pub(crate) fn add_tail_bytes(&self, bytes: usize) {
         self.shared.tail_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.shared.tail_gauge.increment(bytes as f64);
     }
 
     pub(crate) fn release_tail_bytes(&self, bytes: usize) {
         self.shared.tail_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.shared.tail_gauge.decrement(bytes as f64);
     }
 
     /// Whether cached data that is already written must be evicted.

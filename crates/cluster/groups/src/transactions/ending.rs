@@ -53,6 +53,15 @@ impl Endings {
         metrics::set_oldest(shard, 0);
     }
 
+    /// Sets the gauge of the oldest transaction's age, unless the shard is closed.
+    pub(super) fn show_oldest(&self, shard: ShardId, age_ms: i64) {
+        // The lock is held, so that this cannot overwrite the zero of `close`.
+        let shards = self.shards.lock();
+        if shards.contains_key(&shard) {
+            metrics::set_oldest(shard, age_ms);
+        }
+    }
+
     pub(super) fn forget_exited(&self, shard: ShardId) {
         if let Some(shard) = self.shards.lock().get_mut(&shard) {
             shard.running.retain(|_, task| is_running(task));

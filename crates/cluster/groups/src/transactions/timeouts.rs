@@ -55,7 +55,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
             });
         }
 
-        metrics::set_oldest(shard.id(), oldest_ms);
+        coordinator.endings.show_oldest(shard.id(), oldest_ms);
         coordinator.endings.forget_exited(shard.id());
         for id in ending {
             coordinator.endings.ensure_task(&shard, &id, None);

@@ -63,9 +63,8 @@ fn write(mut writer: WriteFile, active: &Active, dir: &Path, scope: WriteScope) 
     quipu_failpoint::hit("segment.append.after");
 
     active.mark_written(end);
-    let files = active.file.files();
-    files.release_tail_bytes(to_usize(end - position));
-    metrics::count_written(end - position, files.tail_bytes());
+    active.file.files().release_tail_bytes(to_usize(end - position));
+    metrics::count_written(end - position);
 
     if writer.exceeds_writer_limit() {
         Unflushed::Log(writer).flush(dir)?;
