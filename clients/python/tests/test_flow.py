@@ -246,6 +246,13 @@ def test_each_role_needs_only_its_own_permissions(cluster, bus):
         assert shop.wait("own", timeout=WAIT) == "COMPLETED"
 
 
+def test_a_worker_that_may_not_apply_a_missing_flow_asks_for_a_deployer(cluster, caplog):
+    worker = Bus("early", token=cluster.token("early", "subscribe:flow.early.*"))
+    worker.flow("early").expect("approved", timeout=HOUR)
+    with worker.running():
+        until("the error", lambda: "DENIED: flow early does not exist yet" in caplog.text)
+
+
 def test_an_operator_steers_an_instance_whose_definition_was_replaced(cluster, bus):
     flow = bus.flow("verbs")
     undone = []

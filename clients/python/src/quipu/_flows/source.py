@@ -101,7 +101,13 @@ class FlowSource(Source):
         except QuipuError as error:
             if error.code != "UNKNOWN_FLOW" or not self._definition.steps:
                 raise
-        await self._client.apply(self._definition.document(), deadline, if_missing=True)
+        try:
+            await self._client.apply(self._definition.document(), deadline, if_missing=True)
+        except QuipuError as error:
+            if error.code != "DENIED":
+                raise
+            advice = f"{self} does not exist yet, so a deployer must run `quipu-worker --apply` first"
+            raise QuipuError(error.problem | {"detail": f"{advice}: {error.problem['detail']}"}) from None
         return await self._client.get(deadline)
 
     async def _is_dev(self, deadline: Deadline) -> bool:
