@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 import quipu
-from quipu import Message, PublishError, QuipuError
+from quipu import Bus, Message, PublishError, QuipuError
 from quipu._calls.http import Node
 from quipu._calls.nodes import route
 from quipu._errors import unreachable
@@ -198,6 +198,13 @@ def test_permanent_errors_are_raised_without_a_retry(cluster, bus, topic, monkey
         monkeypatch.setenv(variable, value)
         pytest.raises(QuipuError, bus.publish, {}, topic=topic).match(message)
     assert "retrying" not in caplog.text
+
+
+@pytest.mark.parametrize("empty", ["", " , "])
+def test_an_empty_address_is_not_taken_for_the_local_node(empty, monkeypatch):
+    pytest.raises(ValueError, Bus("empty", url=empty).publish, {}, topic="fees").match("url is empty")
+    monkeypatch.setenv("QUIPU_URL", empty)
+    pytest.raises(ValueError, Bus("empty").publish, {}, topic="fees").match("QUIPU_URL")
 
 
 FORKS = """

@@ -107,9 +107,7 @@ impl Bus {
     /// # Errors
     /// As [`ClientBuilder::connect`]. Invalid addresses and rejected credentials are not retried.
     pub async fn from_env(service: &str) -> Result<Self, BusError> {
-        let servers = std::env::var_os(SERVERS_VARIABLE)
-            .filter(|servers| !servers.is_empty())
-            .unwrap_or_else(|| DEFAULT_SERVERS.into());
+        let servers = std::env::var_os(SERVERS_VARIABLE).unwrap_or_else(|| DEFAULT_SERVERS.into());
         Self::connect(Client::builder(&servers.to_string_lossy()).service(service)).await
     }
 

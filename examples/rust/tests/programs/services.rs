@@ -155,3 +155,8 @@ async fn no_reply_is_lost_with_a_leader_and_a_repeated_reply_has_the_same_id() -
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn an_empty_address_is_not_taken_for_the_local_node() -> Result<()> {
+    Program::start("", "update_fee 135")?.prints("a host is empty").await
+}

@@ -110,7 +110,9 @@ class Failover:
 def failover(urls: str, ca: str | None) -> Failover:
     """All buses with the same settings share what they learn about the nodes."""
     scheme = "https" if ca or "https://" in urls else "http"
-    addresses = urls.replace(",", " ").split() or [""]
+    addresses = urls.replace(",", " ").split()
+    if not addresses:
+        raise ValueError("QUIPU_URL or the bus's url is empty: name the HTTP ports, such as http://127.0.0.1:8080")
     return Failover([Node(it if "://" in it else f"{scheme}://{it}", ca) for it in addresses])
 
 
@@ -159,7 +161,7 @@ class Nodes:
         return await on_loop(retrying(f"send {method} {path.partition('~')[0]}", deadline, attempt))
 
     def _failover(self) -> Failover:
-        urls = self._url or os.environ.get("QUIPU_URL") or "127.0.0.1:8080"
+        urls = os.environ.get("QUIPU_URL", "127.0.0.1:8080") if self._url is None else self._url
         return failover(urls, os.environ.get("QUIPU_TLS_CA") or None)
 
     def _headers(self) -> dict[str, str]:
