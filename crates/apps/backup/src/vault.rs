@@ -44,14 +44,7 @@ impl Vault {
     /// `Exists` if another file has the name.
     pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<()> {
         let stored_name = self.stored_name(name);
-        let file = match &self.key {
-            None => content,
-            Some(key) => {
-                let secret = key.for_encryption();
-                let name = stored_name.clone();
-                Bytes::from(compute(move || cipher::encrypt(&secret, &name, content.into())).await)
-            }
-        };
+        let file = self.encrypt(name, content).await;
         if self.objects.create(&stored_name, file.clone()).await? {
             return Ok(());
         }
@@ -62,6 +55,19 @@ impl Vault {
             Err(error) if !error.is_too_large() && !error.is_not_found() => Err(error),
             Ok(_) | Err(_) => Err(Error::Exists { url: self.url(name) }),
         }
+    }
+
+    /// Like [`Self::put`], but returns `false` if the name exists, whoever has written the file.
+    pub(crate) async fn put_if_absent(&self, name: &str, content: Bytes) -> Result<bool> {
+        let file = self.encrypt(name, content).await;
+        Ok(self.objects.create(&self.stored_name(name), file).await?)
+    }
+
+    async fn encrypt(&self, name: &str, content: Bytes) -> Bytes {
+        let Some(key) = &self.key else { return content };
+        let secret = key.for_encryption();
+        let stored_name = self.stored_name(name);
+        Bytes::from(compute(move || cipher::encrypt(&secret, &stored_name, content.into())).await)
     }
 
     /// Reads a file, unless its content is larger than `bytes_max`.

@@ -138,11 +138,10 @@ impl Copier<'_> {
         let sha256 = self.repository.objects.hash(&content).await;
         let object = Object { run: self.run.clone(), sha256, ..object };
         let path = self.repository.path(Folder::Data, &object.name(id));
-        match self.repository.objects.put(&path, content).await {
-            // After a lost backup point, the run repeats some uploads. Each encryption has its own
-            // salt, so the earlier file differs, and only its content can be checked.
-            Err(Error::Exists { .. }) => drop(read_object(self.repository, id, &object).await?),
-            result => result?,
+        if !self.repository.objects.put_if_absent(&path, content).await? {
+            // An upload is repeated after a lost response or backup point. Each encryption has its
+            // own salt, so the earlier file may differ, and only its content can be checked.
+            read_object(self.repository, id, &object).await?;
         }
         self.update_progress(|uploaded| {
             uploaded.objects += 1;

@@ -3,15 +3,16 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quipu_objects::Objects;
 
-use super::model::PLAIN;
+use super::model::{COMPACTED, Connection, PLAIN};
 use super::{Bench, Silent};
 use crate::repository::Folder;
-use crate::{Key, Repository, Vault};
+use crate::{Error, Key, Repository, Vault};
 
 const FUTURE: &str = "2999-01-01T00-00-00.000Z";
 
@@ -92,4 +93,24 @@ async fn junk_of_any_kind_in_any_folder_is_named_once_and_stops_no_command() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_repeated_upload_does_not_take_a_foreign_file_for_its_own() {
+    let bench = Bench::new().await;
+    bench.append(COMPACTED, 0..120);
+    let connection = Connection::new(&bench.cluster, 50);
+    let forge = async {
+        connection.blocked.notified().await;
+        for name in bench.repository.list(Folder::Data).await.unwrap().keys() {
+            fs::write(bench.repository.url(Folder::Data, name), "junk").unwrap();
+        }
+        connection.is_point_lost.set(true);
+        connection.reads.add_permits(100);
+    };
+
+    let (outcome, ()) = tokio::join!(bench.run(Rc::clone(&connection)), forge);
+
+    assert!(matches!(outcome, Err(Error::DamagedObject { .. })), "{outcome:?}");
+    assert_eq!(bench.repository.backups().await.unwrap(), []);
 }
