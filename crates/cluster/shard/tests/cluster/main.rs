@@ -1,6 +1,7 @@
 //! Shards on one and on three nodes, in one process: real journals, tables and sockets.
 
 mod batches;
+mod gauges;
 mod node;
 
 use std::time::Duration;
