@@ -92,12 +92,7 @@ async fn a_move_copies_only_the_tail_and_survives_a_release_that_overtakes_it() 
     let away = other_shard(&rig).await?;
     arm_all(&rig, "broker.move.seal.before=pause").await?;
     start_move(&rig, away).await?;
-    until("the tail to be copied again", WAIT, async || {
-        let total = metrics::sum(&rig.cluster, MOVED_BYTES, &[]).await?;
-        ensure!(total >= 2.0 * bytes, "{total} bytes were copied");
-        Ok(())
-    })
-    .await?;
+    metrics::wait_for(&rig.cluster, MOVED_BYTES, &[], WAIT, |total| total >= 2.0 * bytes).await?;
     rig.configure("archive", "on").await?;
     rig.fill(TOPIC, 410..700).await?;
     rig.wait_released_below(TOPIC, 0, 500).await?;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::NewTopic;
-use quipu_testkit::{metrics, until};
+use quipu_testkit::metrics;
 
 use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig};
 use damage::{Damage, files};
@@ -29,10 +29,8 @@ async fn a_follower_and_the_node_that_leads_most_come_back_with_other_replicas()
         ensure!(ids.insert(replica), "the replica id {replica} was used before: {ids:?}");
         let moved = metrics::sum(&rig.cluster, "quipu_node_quarantines_total", &[]).await?;
         ensure!(moved >= 1.0, "the quarantine was not counted: {moved}");
-        until("all replicas to be rebuilt", MOVE_WAIT, async || {
-            let left = metrics::sum(&rig.cluster, "quipu_node_rebuilding", &[]).await?;
-            ensure!(left == 0.0, "{left} replicas are left");
-            Ok(())
+        metrics::wait_for(&rig.cluster, "quipu_node_rebuilding", &[], MOVE_WAIT, |left| {
+            left == 0.0
         })
         .await?;
     }

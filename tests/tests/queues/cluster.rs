@@ -54,12 +54,7 @@ pub(crate) async fn move_to(client: &Client, node: u64) -> Result<()> {
 }
 
 async fn exports(cluster: &Cluster, metric: &str, labels: &[&str], expected: f64) -> Result<()> {
-    until(metric, WAIT, async || {
-        let found = metrics::sum(cluster, metric, labels).await?;
-        ensure!(found == expected, "{labels:?} is {found}, not {expected}");
-        Ok(())
-    })
-    .await
+    metrics::wait_for(cluster, metric, labels, WAIT, |found| found == expected).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

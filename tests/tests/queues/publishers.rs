@@ -360,11 +360,6 @@ impl Site {
     }
 
     async fn exports(&self, metric: &str, expected: f64) -> Result<()> {
-        until(metric, WAIT, async || {
-            let found = metrics::sum(&self.cluster, metric, &[]).await?;
-            ensure!(found == expected, "it is {found}");
-            Ok(())
-        })
-        .await
+        metrics::wait_for(&self.cluster, metric, &[], WAIT, |found| found == expected).await
     }
 }

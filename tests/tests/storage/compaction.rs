@@ -119,10 +119,8 @@ async fn the_newest_record_of_each_key_stays_and_tombstones_go_in_time() -> Resu
     }
     replicas::are_identical(&cluster, TOPIC, 1).await?;
     let labels = [r#"topic="healthtech.patient.state""#, r#"reason="compaction""#];
-    until("the deleted records to be counted", WAIT, || async {
-        let counted = metrics::sum(&cluster, "quipu_topic_records_deleted_total", &labels).await?;
-        ensure!(counted >= (4 * KEYS) as f64, "{counted} are counted");
-        Ok(())
+    metrics::wait_for(&cluster, "quipu_topic_records_deleted_total", &labels, WAIT, |counted| {
+        counted >= (4 * KEYS) as f64
     })
     .await?;
 

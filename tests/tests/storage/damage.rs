@@ -140,10 +140,8 @@ async fn what_rots_on_any_node_is_found_and_fetched_from_another() -> Result<()>
     are_whole(&good).await?;
     read_all(&client, RECORDS).await?;
     replicas::are_identical(&cluster, TOPIC, 1).await?;
-    until("counted", WAIT, || async {
-        let repaired = metrics::sum(&cluster, "quipu_segment_mended_total", &[]).await?;
-        ensure!(repaired >= 3.0, "{repaired} segments were repaired");
-        Ok(())
+    metrics::wait_for(&cluster, "quipu_segment_mended_total", &[], WAIT, |repaired| {
+        repaired >= 3.0
     })
     .await?;
 

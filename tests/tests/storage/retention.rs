@@ -118,17 +118,13 @@ async fn by_size_the_oldest_segments_go_and_at_least_the_limit_stays() -> Result
 
     // The deleted records are counted by reason, and for the group that had not read them.
     let labels = [r#"topic="court.case.filed""#, r#"reason="size""#];
-    until("the deleted records to be counted", WAIT, || async {
-        let records = metrics::sum(&cluster, "quipu_topic_records_deleted_total", &labels).await?;
-        ensure!((records - start as f64).abs() < 0.5, "{records} counted, {start} deleted");
-        Ok(())
+    metrics::wait_for(&cluster, "quipu_topic_records_deleted_total", &labels, WAIT, |records| {
+        (records - start as f64).abs() < 0.5
     })
     .await?;
-    until("the group's unread deleted records to be counted", WAIT, || async {
-        let group = [r#"group="slow""#];
-        let unread = metrics::sum(&cluster, "quipu_group_unread_deleted_total", &group).await?;
-        ensure!((unread - (start - 10) as f64).abs() < 0.5, "{unread} counted");
-        Ok(())
+    let group = [r#"group="slow""#];
+    metrics::wait_for(&cluster, "quipu_group_unread_deleted_total", &group, WAIT, |unread| {
+        (unread - (start - 10) as f64).abs() < 0.5
     })
     .await?;
 

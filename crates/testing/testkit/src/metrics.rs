@@ -1,12 +1,13 @@
 //! Reads the Prometheus metrics of nodes.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{Cluster, NodeProcess};
+use crate::{Cluster, NodeProcess, until};
 
 /// Returns the complete response of a node's `/metrics` endpoint.
 ///
@@ -42,6 +43,25 @@ pub async fn sum(cluster: &Cluster, metric: &str, labels: &[&str]) -> Result<f64
         sum += of(node, metric, labels).await?;
     }
     Ok(sum)
+}
+
+/// Waits until the [`sum`] of a metric has an expected value.
+///
+/// # Errors
+/// If it has none within `wait`. The error has the last value.
+pub async fn wait_for(
+    cluster: &Cluster,
+    metric: &str,
+    labels: &[&str],
+    wait: Duration,
+    is_expected: impl Fn(f64) -> bool,
+) -> Result<()> {
+    until(&format!("another value of {metric} {labels:?}"), wait, async || {
+        let value = sum(cluster, metric, labels).await?;
+        ensure!(is_expected(value), "it is {value}");
+        Ok(())
+    })
+    .await
 }
 
 /// Like [`sum`], for one node.

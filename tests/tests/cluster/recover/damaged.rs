@@ -27,12 +27,8 @@ async fn the_only_node_continues_after_a_byte_of_its_journal_flipped() -> Result
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
     publish(&client, 0..200).await?;
     client.admin().commit_offsets("desk", [(TOPIC, 0, 150)]).await?;
-    until("a checkpoint of all events", WAIT, async || {
-        let debt = metrics::sum(&cluster, "quipu_shard_checkpoint_debt_bytes", &[]).await?;
-        ensure!(debt == 0.0, "{debt} bytes are not covered by a checkpoint");
-        Ok(())
-    })
-    .await?;
+    metrics::wait_for(&cluster, "quipu_shard_checkpoint_debt_bytes", &[], WAIT, |debt| debt == 0.0)
+        .await?;
     cluster.node(1).kill()?;
     let data = data(&mut cluster, 1);
     damage(&data, 2, 3)?;

@@ -31,12 +31,8 @@ async fn lost_segments_and_tables_are_reported_and_restored_from_the_other_nodes
     let node = leader(&client).await? % 3 + 1;
     let data = cluster.node(node).dir().join("data");
     replicas::are_identical(&cluster, TOPIC, 1).await?;
-    until("a checkpoint of all events", WAIT, || async {
-        let debt = metrics::sum(&cluster, "quipu_shard_checkpoint_debt_bytes", &[]).await?;
-        ensure!(debt == 0.0, "{debt} bytes are not covered by a checkpoint");
-        Ok(())
-    })
-    .await?;
+    metrics::wait_for(&cluster, "quipu_shard_checkpoint_debt_bytes", &[], WAIT, |debt| debt == 0.0)
+        .await?;
     let files = sealed(&mut cluster, node).await?;
     cluster.node(node).terminate(WAIT).await?;
 
