@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Client, NewTopic};
+use quipu_client::{Client, NewTopic, NodeId, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, replicas, until};
 
 use crate::storage::crash_points::cases::{Case, Drive, Role, Subject};
@@ -80,11 +80,34 @@ impl Rig {
 
     /// Checks that the data of earlier cases is still intact after the last case.
     pub(crate) async fn end(self) -> Result<()> {
+        ensure!(!self.kept.is_empty(), "no data of earlier cases was kept");
         for load in &self.kept {
             load.verify(&self.client).await?;
         }
-        ensure!(!self.kept.is_empty(), "no data of earlier cases was kept");
+
+        // Only the coordinator's replica serves offsets, so a loss on another would go unseen.
+        for node in self.cluster.nodes().iter().map(NodeProcess::id) {
+            self.make_coordinator(node).await?;
+            for load in &self.kept {
+                let verified = load.verify_commits(&self.client).await;
+                verified.with_context(|| format!("on node {node}"))?;
+            }
+        }
         Ok(())
+    }
+
+    /// Makes a node the leader of every shard, and thus the group's coordinator.
+    async fn make_coordinator(&self, node: u64) -> Result<()> {
+        let admin = self.client.admin();
+        until(&format!("node {node} to be the coordinator"), RESPONSE_WAIT, async || {
+            for shard in admin.describe_cluster().await?.shards {
+                admin.transfer_leader(ShardId::new(shard.shard), NodeId::new(node)).await?;
+            }
+            let coordinator = admin.describe_group(GROUP).await?.coordinator;
+            ensure!(coordinator == node, "it is node {coordinator}");
+            Ok(())
+        })
+        .await
     }
 
     /// Picks a node that has the given role.

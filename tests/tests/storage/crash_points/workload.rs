@@ -91,7 +91,11 @@ impl Workload {
     /// Checks that all acknowledged records and commits are present.
     pub(crate) async fn verify(&self, client: &Client) -> Result<()> {
         self.load.verify(client).await?;
+        self.verify_commits(client).await
+    }
 
+    /// Checks that the coordinator has the last acknowledged commit.
+    pub(crate) async fn verify_commits(&self, client: &Client) -> Result<()> {
         let stored = until("positions to be read", DELIVERY_WAIT, async || {
             Ok(client.admin().fetch_offsets(GROUP).await?)
         })
